@@ -366,3 +366,22 @@ app.send_task("add", queue=sys.argv[1])
     run(cluster, program, name)
     with cluster.connect() as client:
         assert client.queue(name).stats().ready == 3
+
+
+def test_a_worker_serves_250_queues(cluster: Cluster, tmp_path: Path) -> None:
+    with Project(cluster.endpoints, tmp_path) as project:
+        queues = [f"{project.name}-{it}" for it in range(250)]
+        chosen = [queues[it] for it in (0, 99, 100, 199, 200, 249)]
+        for queue in chosen:
+            project.task("note", queue).apply_async(queue=queue)
+        project.worker("solo", "-Q", ",".join(queues))
+        until(lambda: sorted(project.labels()) == sorted(chosen))
+
+        def waited_for() -> int:
+            found = post(cluster.endpoints[0], "/v1/queue/list", with_idle=True)["queues"]
+            return sum(int(it["waiting"]) for it in found if it["name"] in queues)
+
+        # With a take for each queue, only `max_waits` of them would have one.
+        until(lambda: waited_for() == 250)
+        for queue in chosen:
+            assert project.task("note", queue).apply_async(queue=queue).get(WAIT) == queue

@@ -237,6 +237,7 @@ def test_a_refusal_does_not_end_a_worker(tmp_path: Path) -> None:
             project.task("note", "after").delay()
             until(project.runs)
             stop(worker)
+            assert "abandoning session" not in project.log()
 
 
 def test_an_outage_blocks_neither_a_publish_nor_a_stop(cluster: Cluster, tmp_path: Path) -> None:

@@ -103,6 +103,26 @@ def test_withheld_jobs_remain(queue: Queue, monkeypatch: pytest.MonkeyPatch) -> 
     assert counts(drain(queue, lambda job: 1 / 0)) == (0, 1, 4)
 
 
+def test_a_groups_pause_is_skipped_like_a_delay_unless_it_has_no_end(queue: Queue) -> None:
+    ran: list[bytes] = []
+
+    def handle(job: Job) -> None:
+        ran.append(job.body)
+        if job.body == b"a" and job.snoozes < 3:
+            raise Snooze(0.4 * DAY, group=True)
+
+    queue.put("a", group="acme")
+    queue.put("b", group="acme")
+    queue.put("c", delay=DAY)
+    queue.put("never", group="stopped", delay=60)
+    queue.pause_group("stopped")
+    queue.pause_group("idle", DAY)
+    assert counts(drain(queue, handle)) == (3, 0, 1)
+    assert b"".join(ran) == b"aaacab"
+    assert [it.name for it in queue.groups(paused_only=True)] == ["stopped", "idle"]
+    assert queue.stats().delayed == 1
+
+
 def test_an_async_handler_runs_on_the_tests_loop(cluster: Cluster, name: str) -> None:
     async def main() -> None:
         async def handle(job: aio.Job) -> None:

@@ -34,6 +34,9 @@ SETTINGS: list[tuple[str, Any, str, object]] = [
     ("group_concurrency", 16, "group_concurrency", 16),
     ("fair", True, "fair", True),
     ("unordered", True, "unordered", True),
+    ("group_rate", 17, "group_rate_max", 17),
+    ("group_rate_period", 18, "group_rate_period_ms", "18000"),
+    ("group_burst", 19, "group_burst_max", 19),
 ]
 
 
@@ -44,10 +47,12 @@ def settings_of(queue: Queue) -> QueueSettings:
 
 
 def test_every_setting_of_the_schema_is_offered() -> None:
-    messages = re.findall(
-        r"message Queue(?:Settings|Policy|Ordering) {(.*?)}", SCHEMA.read_text("utf-8"), re.S
-    )
-    fields = {"unordered", *re.findall(r"(\w+) = \d+;", "".join(messages))}
+    def fields_of(pattern: str) -> list[str]:
+        messages = re.findall(rf"message {pattern} {{(.*?)}}", SCHEMA.read_text("utf-8"), re.S)
+        return re.findall(r"(\w+) = \d+;", "".join(messages))
+
+    fields = {"unordered", *fields_of("Queue(?:Settings|Policy|Ordering)")}
+    fields |= {f"group_{field}" for field in fields_of("GroupRate")}
     assert fields == {it[2] for it in SETTINGS}
     parameters = inspect.signature(Queue.configure).parameters.keys() - {"self"}
     assert parameters == QueueSettings.__annotations__.keys() == {it[0] for it in SETTINGS}
@@ -60,6 +65,7 @@ def test_settings_reach_the_server_and_are_read_back(
     queue.configure(**arguments)
     [info] = post(cluster.endpoints[0], "/v1/queue/list", queue=name)["queues"]
     fields = info["settings"] | info["policy"] | info["ordering"] | {"unordered": info["unordered"]}
+    fields |= {f"group_{field}": value for field, value in info["group_rate"].items()}
     assert fields == {it[2]: it[3] for it in SETTINGS}
     assert asdict(settings_of(queue)) == arguments
     queue.configure(keep_dead=timedelta(days=1))

@@ -1,6 +1,7 @@
 """`python -m conclave worker`, as a process in an application's directory."""
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -185,6 +186,16 @@ def test_drain_reports_failures_in_its_exit_code(
     assert "is dead: 'no\\nway'" in (tmp_path / "log").read_text()
 
 
+def test_in_order_follows_the_list_of_queues(
+    start: Start, client: Client, name: str, tmp_path: Path
+) -> None:
+    first = f"{name}-first"
+    numbers = [put(client, queue, "fail") for queue in (name, first, first)]
+    assert start("shop", "--drain", "--in-order", f"--queues={first},{name}").wait(WAIT) == 1
+    died = re.findall(r"<Job (\d+) .* is dead", (tmp_path / "log").read_text())
+    assert list(map(int, died)) == [*numbers[1:], numbers[0]]
+
+
 def test_a_worker_waits_for_the_cluster_but_a_drain_does_not(
     start: Start, cluster: Cluster, name: str, tmp_path: Path
 ) -> None:
@@ -206,6 +217,7 @@ def test_a_worker_waits_for_the_cluster_but_a_drain_does_not(
         ("shops", APP, "there is no module 'shops'"),
         ("shop:task", APP, "shop:task is not a conclave.tasks.App; try shop:app"),
         ("shop --concurrency 0", APP, "expected a number from 1 to 1000"),
+        ("shop --in-order", APP, "--in-order needs --queues"),
         ("shop", "import missing", "No module named 'missing'"),
         ("shop", "import conclave.tasks; app = conclave.tasks.App()", "the app has no tasks"),
         (
@@ -214,7 +226,7 @@ def test_a_worker_waits_for_the_cluster_but_a_drain_does_not(
             "the schedule 'tasks/tick' of task 'tick'",
         ),
     ],
-    ids=range(7),
+    ids=range(8),
 )
 def test_a_mistake_is_named(
     start: Start, tmp_path: Path, arguments: str, source: str, message: str

@@ -27,6 +27,7 @@ from ._claims import StopReason
 from ._counting import Passage, SequenceKey
 from ._deadlines import deadline
 from ._elections import Leader
+from ._groups import GroupInfo, GroupRate
 from ._job_refs import JobStatus
 from ._jobs import BatchOutcome, JobOptions, NewJob, Snooze, Submitted
 from ._keys import Event, KeyValue
@@ -72,6 +73,8 @@ __all__ = [
     "Error",
     "Event",
     "Grant",
+    "GroupInfo",
+    "GroupRate",
     "Guard",
     "Instance",
     "InvalidArgument",

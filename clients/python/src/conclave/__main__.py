@@ -30,6 +30,12 @@ def main() -> int:
     worker.add_argument("app", metavar="MODULE[:APP]", help="where the app is; APP defaults to app")
     _command.add_arguments(worker)
     worker.add_argument(
+        "--in-order",
+        action="store_true",
+        help="take from a later one of --queues only what the earlier ones cannot supply "
+        "(default: they take turns)",
+    )
+    worker.add_argument(
         "--log-level",
         type=str.lower,
         choices=["debug", "info", "warning", "error"],
@@ -37,6 +43,8 @@ def main() -> int:
         help="info, the default, logs each task; ignored if the app configures logging",
     )
     flags = parser.parse_args()
+    if flags.in_order and not flags.queues:
+        worker.error("--in-order needs --queues, which gives the order")
     app = _load(flags.app, worker)
     _command.set_up_logging(logging.getLevelNamesMapping()[flags.log_level.upper()], logging.root)
     try:

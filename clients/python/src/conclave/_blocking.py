@@ -14,14 +14,16 @@ from ._claims import StopReason
 from ._deadlines import current_deadline, no_deadline
 from ._decorators import Function, within, within_async
 from ._elections import Candidacy
-from ._engine import Remote
+from ._engine import Engine, Remote
 from ._grants import Held as AsyncHeld
 from ._handlers import ThreadHandlers, check_handler, check_ran
 from ._jobs import JobFields, JobOptions, NewJob, Submitted
 from ._losses import OnLost
 from ._pins import Transaction
+from ._queue_lists import served_queues
 from ._settings import Endpoints, Options
 from ._slot_calls import ThreadCalls
+from ._takes import Takes
 from ._tasks import Stop
 from ._wire import Data, Fence, Seconds, seconds
 from ._worker import Worker
@@ -412,6 +414,11 @@ class Queue(Blocking[aio.Queue]):
     configure = blocking(aio.Queue.configure)
     settings = blocking(aio.Queue.settings)
     stats = blocking(aio.Queue.stats)
+    pause_group = blocking(aio.Queue.pause_group)
+    resume_group = blocking(aio.Queue.resume_group)
+    limit_group = blocking(aio.Queue.limit_group)
+    groups = blocking(aio.Queue.groups)
+    group = blocking(aio.Queue.group)
 
     def work(
         self,
@@ -428,18 +435,31 @@ class Queue(Blocking[aio.Queue]):
         `job.stop_reason`. After `stop_timeout` that is set, and this returns within 2 seconds, even
         without a server. Each of those jobs is given back once its handler has ended.
         """
-        _check_blocking(handler)
-        engine, handlers = self._inner._engine, ThreadHandlers(lambda job: handler(Job(job)))
-        stop_timeout = seconds(stop_timeout, "work: stop_timeout")
-        worker = Worker(engine, self._inner.take, handlers, concurrency, stop, stop_timeout)
-        with no_deadline():
-            running = engine.start(worker.run())
-        try:
-            running.wait()
-            running.result()
-        finally:
-            worker.is_stopping = True
-            running.wait()
+        _work(self._inner._engine, [self._inner.name], handler, concurrency, stop, stop_timeout)
+
+
+def _work(
+    engine: Engine,
+    queues: list[str],
+    handler: Callable[[Job], object],
+    concurrency: int,
+    stop: Stop | None,
+    stop_timeout: Seconds | None,
+    in_order: bool = False,
+) -> None:
+    _check_blocking(handler)
+    handlers = ThreadHandlers(lambda job: handler(Job(job)))
+    stop_timeout = seconds(stop_timeout, "work: stop_timeout")
+    takes = Takes(engine, queues, in_order=in_order)
+    worker = Worker(engine, takes.take, handlers, concurrency, stop, stop_timeout, takes.close)
+    with no_deadline():
+        running = engine.start(worker.run())
+    try:
+        running.wait()
+        running.result()
+    finally:
+        worker.is_stopping = True
+        running.wait()
 
 
 class Counter(Blocking[aio.Counter]):
@@ -583,6 +603,25 @@ class Client(Blocking[aio.Client]):
         """Like `put_jobs`, and also tells which were duplicates."""
         with _spans.tracing.put(jobs) as put:
             return self._inner._engine.block(self._inner._put_jobs(put, guard))
+
+    def work(
+        self,
+        queues: str | Iterable[str],
+        handler: Callable[[Job], object],
+        *,
+        concurrency: int = 1,
+        in_order: bool = False,
+        stop: Stop | None = None,
+        stop_timeout: Seconds | None = None,
+    ) -> None:
+        """Like `Queue.work` for up to 100 queues, which share the `concurrency`.
+
+        Queues with ready jobs take turns. With `in_order`, a later queue gets only what the earlier
+        ones cannot supply, so it can starve. That fails with `UPGRADE_UNFINISHED` until all members
+        run 0.1.7. The user needs write permission for every queue.
+        """
+        names = served_queues(queues)
+        _work(self._inner._engine, names, handler, concurrency, stop, stop_timeout, in_order)
 
     def close(self) -> None:
         """Releases everything that this process holds through the client, and fails its calls."""

@@ -1,7 +1,7 @@
 """The asyncio client, on which the blocking one is built."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Self, Unpack
 
 from . import _spans
@@ -9,17 +9,18 @@ from ._counting import Barrier, Counter, Sequence
 from ._elections import Election
 from ._engine import Engine, Link, Remote, remote
 from ._grants import Contention
-from ._jobs import NewJob, Submitted
+from ._jobs import Job, NewJob, Submitted
 from ._keys import Keys
 from ._locks import Grant, LockSpec, MinimumHold, encode_spec
 from ._losses import OnLost
-from ._queues import BatchProgress, Queue, batch_progress, put_jobs
+from ._queue_lists import served_queues
+from ._queues import BatchProgress, Queue, batch_progress, put_jobs, work
 from ._safe_points import SafePoint
 from ._services import Service
 from ._session import Session as SessionState
 from ._settings import Endpoints, Options, resolve
 from ._slots import Slots
-from ._tasks import wait_for
+from ._tasks import Stop, wait_for
 from ._wire import Fence, Json, Seconds, invalid, millis, seconds
 from .errors import Loss
 
@@ -174,6 +175,25 @@ class Client(Remote):
     @remote
     async def _put_jobs(self, put: _spans.Put, guard: Fence | None) -> list[Submitted]:
         return await put_jobs(self._engine, put, guard)
+
+    async def work(
+        self,
+        queues: str | Iterable[str],
+        handler: Callable[[Job], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        in_order: bool = False,
+        stop: Stop | None = None,
+        stop_timeout: Seconds | None = None,
+    ) -> None:
+        """Like `Queue.work` for up to 100 queues, which share the `concurrency`.
+
+        Queues with ready jobs take turns. With `in_order`, a later queue gets only what the earlier
+        ones cannot supply, so it can starve. That fails with `UPGRADE_UNFINISHED` until all members
+        run 0.1.7. The user needs write permission for every queue.
+        """
+        names = served_queues(queues)
+        await work(self._engine, names, handler, concurrency, stop, stop_timeout, in_order)
 
     @remote
     async def batch_progress(self, name: str) -> BatchProgress:

@@ -117,6 +117,7 @@ async def _serve(
         worker = await serve(
             workload,
             concurrency=flags["concurrency"],
+            in_order=flags.get("in_order", False),
             drain=flags["drain"],
             stop=signals,
             stop_timeout=flags["stop_timeout"],

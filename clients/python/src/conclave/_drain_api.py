@@ -43,7 +43,8 @@ def drain(
     Handlers run on the calling thread. What is no `Exception` in a blocking one, such as Ctrl-C,
     `pytest.fail` or pytest's timeout, ends the drain and is raised.
 
-    Jobs remain if they are blocked, if their queue is paused, or if its rate or concurrency
+    A group's pause, as after `Snooze(60, group=True)`, is skipped like a delay. Jobs remain if they
+    are blocked, if their queue or group is paused until a resume, or if a rate or concurrency
     withholds them for 2 seconds. Raises `RuntimeError` rather than exceed `max_attempts` in all.
     While a test cluster is the default, it also does so for a client of no test cluster.
     """

@@ -2,10 +2,13 @@
 
 An ordinary worker runs one job at a time. Whenever none is ready, the drain skips ahead to the one
 that is due next. It counts the time that it has skipped, to keep the order of production: a job
-that always snoozes for an hour runs 24 times before one with a delay of a day.
+that always snoozes for an hour runs 24 times before one with a delay of a day. A group's pause is
+skipped in the same way, unless it has no end.
 """
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 
 from ._handlers import Handlers
 from ._jobs import Job
@@ -15,7 +18,7 @@ from ._wire import Json
 from ._worker import GRACE, Worker
 from .errors import Error
 
-# How long to wait for a ready job that a queue's rate or concurrency withholds.
+# How long to wait for a ready job that a rate or a limit on concurrency withholds.
 PATIENCE = 2.0
 
 
@@ -32,6 +35,19 @@ class Drained:
     """Unfinished jobs that could not run, such as blocked ones. Dead jobs do not count."""
 
 
+# A job's number, or a queue and one of its groups.
+Subject = int | tuple[str, str]
+
+
+@dataclass(frozen=True)
+class _Wait:
+    """A job's delay, or a group's pause."""
+
+    subject: Subject
+    left_ms: int
+    skip: Callable[[], Awaitable[object]]
+
+
 class Drain:
     """For queues of one client. All but `run` is called on the engine's loop."""
 
@@ -41,8 +57,8 @@ class Drain:
         self._attempts: list[Job] = []
         self._raised: dict[Job, BaseException] = {}
         self._skipped_ms = 0
-        # For each waiting job's number, `_skipped_ms` when its wait began.
-        self._postponed_at: dict[int, int] = {}
+        # For each waiting job or group, `_skipped_ms` when its wait began.
+        self._postponed_at: dict[Subject, int] = {}
 
     async def run(self, handlers: Handlers) -> Drained:
         worker = Worker(self._engine, self._take, handlers, 1, stop=None, stop_timeout=GRACE)
@@ -76,39 +92,58 @@ class Drain:
             ) from next(reversed(self._errors()), None)
         self._attempts.append(job)
         self._postponed_at.pop(job.number, None)
+        self._postponed_at.pop((job.queue, job.group), None)
         job._on_raised = self._raised.__setitem__
         return [job]
 
     async def _next_job(self) -> Job | None:
         while not (job := await _take_from(self._queues, wait=0)):
-            first = await self._due_next()
-            if not first or first["status"] == "READY":
+            if not (waits := await self._waits()):
                 return await _take_from(await self._queues_with("ready"), wait=PATIENCE)
+            first = min(waits, key=self._due_ms)
             self._skipped_ms = max(self._skipped_ms, self._due_ms(first))
-            body = {"numbers": [first["number"]]}
-            await self._engine.transport.call("/v1/queue/reschedule", body, idempotent=False)
+            await first.skip()
         return job
 
-    async def _due_next(self) -> Json | None:
-        """A ready job, or else the one whose delay ends first."""
+    async def _waits(self) -> list[_Wait]:
+        """What can be skipped. That is nothing while a job is ready, since it goes first."""
+        # Pauses are read first, so that one that ends meanwhile shows as a ready job.
+        pauses = await self._pauses()
         jobs: list[Json] = []
         for queue in await self._queues_with("ready", "delayed", "retrying"):
             jobs += await Search(self._engine.transport, queue.name, {}).scan(body_bytes_max=1)
-        waiting = [job for job in jobs if job["status"] in ("READY", "DELAYED", "RETRYING")]
-        return min(waiting, key=self._due_ms, default=None)
+        if any(job["status"] == "READY" for job in jobs):
+            return []
+        return pauses + [self._delay(job) for job in jobs if _has_skippable_delay(job)]
 
-    def _due_ms(self, job: Json) -> int:
-        since = self._postponed_at.setdefault(int(job["number"]), self._skipped_ms)
-        return 0 if job["status"] == "READY" else since + int(job.get("left_ms", 0))
+    async def _pauses(self) -> list[_Wait]:
+        return [
+            _Wait(
+                (queue.name, it.name), round(it.left * 1000), partial(queue.resume_group, it.name)
+            )
+            for queue in await self._queues_with("paused_groups")
+            for it in await queue.groups(None, paused_only=True)
+            if it.waiting and it.left is not None
+        ]
 
-    async def _queues_with(self, *statuses: str) -> list[Queue]:
+    def _delay(self, job: Json) -> _Wait:
+        async def reschedule() -> None:
+            body = {"numbers": [job["number"]]}
+            await self._engine.transport.call("/v1/queue/reschedule", body, idempotent=False)
+
+        return _Wait(int(job["number"]), int(job.get("left_ms", 0)), reschedule)
+
+    def _due_ms(self, wait: _Wait) -> int:
+        return self._postponed_at.setdefault(wait.subject, self._skipped_ms) + wait.left_ms
+
+    async def _queues_with(self, *counts: str) -> list[Queue]:
         """Leaves out the paused ones."""
         return [
             queue
             for queue in self._queues
             if (info := await queue._info())
             and not info["settings"].get("paused")
-            and any(int(info[status]) for status in statuses)
+            and any(int(info.get(count, 0)) for count in counts)
         ]
 
 
@@ -117,6 +152,13 @@ async def _take_from(queues: list[Queue], wait: float) -> Job | None:
         if jobs := await queue.take(wait=wait):
             return jobs[0]
     return None
+
+
+def _has_skippable_delay(job: Json) -> bool:
+    """A job keeps its delay while its group is paused until a resume, as in a paused queue."""
+    group = job.get("group_info") or {}
+    is_stopped = group.get("paused") and group.get("left_ms") is None
+    return job["status"] in ("DELAYED", "RETRYING") and not is_stopped
 
 
 def _has_failed(job: Job) -> bool:

@@ -31,6 +31,7 @@ class Outcome(NamedTuple):
     is_permanent: bool = False
     snooze: float | None = None
     retry_delay: float | None = None
+    snoozes_group: bool = False
 
 
 CANCELLED = Outcome(error="the handler was cancelled")
@@ -178,14 +179,14 @@ def _call(handler: Callable[[Job], object], job: Job) -> object:
     try:
         return handler(job)
     except Snooze as snooze:
-        return Outcome(snooze=snooze.delay)
+        return Outcome(snooze=snooze.delay, snoozes_group=snooze.group)
 
 
 async def _acall(handler: Callable[[Job], Awaitable[object]], job: Job) -> object:
     try:
         return await handler(job)
     except Snooze as snooze:
-        return Outcome(snooze=snooze.delay)
+        return Outcome(snooze=snooze.delay, snoozes_group=snooze.group)
 
 
 class _Outcomes:

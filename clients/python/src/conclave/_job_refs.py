@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from ._clock import now
 from ._engine import Remote, remote
+from ._groups import GroupInfo
 from ._job_state import no_result, state_of
 from ._wire import Json, Seconds, millis, seconds
 from .errors import Error, PermissionDenied
@@ -46,6 +47,8 @@ class JobStatus:
     """The start of the latest attempt."""
     finished_at: datetime | None
     """When it became done, cancelled or dead."""
+    group_info: GroupInfo | None = None
+    """Set for a waiting job while its group is paused or at its rate."""
 
 
 class JobRef(Remote):

@@ -2,6 +2,7 @@
 
 from datetime import datetime
 
+from ._groups import decode_group
 from ._progress import decode_progress
 from ._wire import Json, from_unix_millis
 from .errors import JobFailed
@@ -16,6 +17,7 @@ def state_of(info: Json) -> Json:
         "snoozes": info.get("snoozes", 0),
         "error": info["error"],
         "group": info["job"]["group"],
+        "group_info": decode_group(group) if (group := info.get("group_info")) else None,
         "key": info["job"]["key"],
         "progress": decode_progress(info.get("progress")),
         "enqueued_at": time_of(info, "enqueued_ms"),

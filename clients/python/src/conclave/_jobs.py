@@ -23,6 +23,7 @@ from ._wire import (
     decode,
     encode,
     encode_guard,
+    is_unknown_field,
     millis,
     needing_upgrade,
     present,
@@ -35,6 +36,8 @@ from .errors import ClaimLost, Error, PermissionDenied, QueueFull
 RESULT_BYTES_MAX = 64 * 1024
 # How long a job waits for space, and then makes way for others, which may be what frees some.
 SPACE_WAIT = 30.0
+# The cluster's range for a group snooze, which also holds if it is sent as an ordinary one.
+GROUP_SNOOZE_MIN, GROUP_SNOOZE_MAX = 1.0, 86_400.0
 
 
 class GivenBack(ClaimLost):
@@ -44,12 +47,21 @@ class GivenBack(ClaimLost):
 class Snooze(Exception):
     """Raise it in a handler or task to run again after `delay`, without using an attempt.
 
-    A negative delay, as from a time that has just passed, becomes a millisecond.
+    A negative delay, as from a time that has just passed, becomes a millisecond. With `group`, the
+    job's whole group is paused for that time; see `Job.snooze`.
     """
 
-    def __init__(self, delay: Seconds) -> None:
+    def __init__(self, delay: Seconds, *, group: bool = False) -> None:
         super().__init__(delay)
         self.delay = _snooze_delay(delay, "Snooze: delay")
+        self.group = _checked_flag(group)
+
+
+def _checked_flag(group: bool) -> bool:
+    # Elsewhere, `group` is a name.
+    if not isinstance(group, bool):
+        raise TypeError("group must be True or False, since a job can snooze only its own group")
+    return group
 
 
 def _snooze_delay(delay: Seconds, option: str) -> float:
@@ -309,12 +321,16 @@ class Job(Resource, JobFields):
         await self._finish({"nacks": [nack]})
 
     @remote
-    async def snooze(self, delay: Seconds = 0) -> None:
+    async def snooze(self, delay: Seconds = 0, *, group: bool = False) -> None:
         """Gives the job back to run after `delay` seconds, without using an attempt.
 
         A negative delay becomes a millisecond.
+
+        With `group`, no job of its group starts for that time, which is raised to a second or cut
+        to 24 hours. An ordered job keeps its place. Only the job itself is snoozed if it has no
+        group, if the user may not write to the queue, or until all members run 0.1.7.
         """
-        await self._snooze(_snooze_delay(delay, "snooze: delay"))
+        await self._snooze(_snooze_delay(delay, "snooze: delay"), _checked_flag(group))
 
     @remote
     async def extend(self, timeout: Seconds) -> None:
@@ -329,8 +345,11 @@ class Job(Resource, JobFields):
         """This keeps the mark of a suspect, which may yet crash a worker."""
         await self._finish({"releases": [self._claim]})
 
-    async def _snooze(self, delay: float) -> None:
-        await self._finish({"snoozes": [{"claim": self._claim, "delay_ms": millis(delay)}]})
+    async def _snooze(self, delay: float, group: bool) -> None:
+        if group:
+            delay = min(max(delay, GROUP_SNOOZE_MIN), GROUP_SNOOZE_MAX)
+        snooze = present(claim=self._claim, delay_ms=millis(delay), group=group or None)
+        await self._finish({"snoozes": [snooze]})
 
     def _note_stop(self, reason: StopReason) -> None:
         """Runs on any thread."""
@@ -408,7 +427,23 @@ class Job(Resource, JobFields):
 
         if "jobs" in body:
             return await send_traced(self._trace, body["jobs"], complete)
+        if any("group" in it for it in body.get("snoozes", ())):
+            return await self._snooze_group(body)
         return await self._session.execute("/v1/queue/complete", body)
+
+    async def _snooze_group(self, body: Json) -> Json:
+        """Snoozes only the job if the group is refused, since the claim has to end either way."""
+        try:
+            return await self._session.execute("/v1/queue/complete", body)
+        except Error as error:
+            if is_unknown_field(error, "group"):
+                self._session.warnings.once("snoozes pause no group until all members run 0.1.7")
+            elif isinstance(error, PermissionDenied):
+                self._session.warnings.once("snoozing a job without its group: %s", str(error))
+            else:
+                raise
+        snoozes = [{"claim": it["claim"], "delay_ms": it["delay_ms"]} for it in body["snoozes"]]
+        return await self._session.execute("/v1/queue/complete", body | {"snoozes": snoozes})
 
     def _lost(self) -> ClaimLost:
         return ClaimLost(f"job {self.number} is no longer claimed", "STALE_CLAIMS")

@@ -14,7 +14,7 @@ from typing import Any
 
 from ._claims import Claim, Claims, encode_claim
 from ._clock import sleep
-from ._tasks import Tasks, warn_soon
+from ._tasks import Tasks, Warnings
 from ._wire import Json, invalid
 from .errors import Error, InvalidArgument, SessionLost
 
@@ -75,12 +75,12 @@ class ProgressSaver:
         self._execute, self._claims, self._tasks = execute, claims, tasks
         self._changed: dict[Claim, Progress] = {}
         self._is_running = False
-        self._warned: set[str] = set()
+        self._warnings = Warnings()
 
     def add(self, claim: Claim, progress: Progress) -> None:
         """Saves the value that `progress` has when its turn comes, unless the claim has ended."""
         if not progress.can_be_saved:
-            self._warn_once("progress is not saved until the cluster is upgraded to 0.1.7")
+            self._warnings.once("progress is not saved until the cluster is upgraded to 0.1.7")
         elif self._claims.is_live(claim):
             self._changed[claim] = progress
             if not self._is_running:
@@ -89,7 +89,7 @@ class ProgressSaver:
 
     def note_dropped(self, response: Json) -> None:
         if response.get("progress_dropped"):
-            self._warn_once("the cluster has no space for progress, so jobs keep older values")
+            self._warnings.once("the cluster has no space for progress, so jobs keep older values")
 
     async def _run(self) -> None:
         try:
@@ -122,11 +122,6 @@ class ProgressSaver:
         except SessionLost:
             pass
         except Error as error:
-            self._warn_once("failed to save progress: %s", str(error))
+            self._warnings.once("failed to save progress: %s", str(error))
             if not isinstance(error, InvalidArgument):
                 self._changed |= sent
-
-    def _warn_once(self, message: str, *arguments: object) -> None:
-        if message not in self._warned:
-            self._warned.add(message)
-            warn_soon(message, *arguments)

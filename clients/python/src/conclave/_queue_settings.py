@@ -41,6 +41,10 @@ class QueueSettings:
     group_concurrency: int
     fair: bool
     unordered: bool = False
+    group_rate: int = 0
+    """New claims per `group_rate_period`, for each group that has no rate of its own."""
+    group_rate_period: float = 1.0
+    group_burst: int = 0
 
 
 def decode_settings(info: Json) -> QueueSettings:
@@ -50,6 +54,7 @@ def decode_settings(info: Json) -> QueueSettings:
     def number(name: str) -> int:
         return int(fields.get(name, 0))
 
+    group_rate: Json = info.get("group_rate") or {}
     return QueueSettings(
         attempts=number("attempts_max"),
         backoff=number("backoff_ms") / 1000,
@@ -70,4 +75,7 @@ def decode_settings(info: Json) -> QueueSettings:
         group_concurrency=number("group_concurrency") or 1,
         fair=fields.get("fair", False),
         unordered=info.get("unordered", False),
+        group_rate=group_rate.get("rate_max", 0),
+        group_rate_period=int(group_rate.get("rate_period_ms", 0)) / 1000 or 1.0,
+        group_burst=group_rate.get("burst_max", 0),
     )

@@ -2,23 +2,25 @@
 
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Unpack
 
 from . import _spans
 from ._batches import is_small
-from ._claims import claim_of, encode_claim
 from ._clock import now
 from ._deadlines import no_deadline
 from ._engine import Engine, Link, Remote, remote
+from ._groups import GroupInfo, Groups, encode_rate
 from ._handlers import TaskHandlers, check_handler
 from ._job_refs import JobRef
 from ._job_state import no_result
 from ._jobs import Job, JobOptions, NewJob, Submitted, submitted
+from ._queue_lists import queue_info
 from ._queue_settings import QueueSettings, decode_settings
 from ._searches import JobConditions, JobInfo, Matches, Search
+from ._take_call import take_jobs
+from ._takes import Takes
 from ._tasks import Stop
 from ._tracing import may_fit_untraced, send_traced, traced
 from ._transport import LARGE_BODY, SILENCE_MAX
@@ -37,7 +39,7 @@ from ._wire import (
     seconds,
 )
 from ._worker import GRACE, Worker
-from .errors import Error, PermissionDenied, WaitTimeout
+from .errors import Error, WaitTimeout
 
 # Jobs with these fields, or with a key that others may have, get a request of their own. Keys and
 # batches are judged per request, so its other jobs could change the result. And a shared request is
@@ -59,6 +61,10 @@ class QueueStats:
     """Jobs that wait for a batch. They also count as blocked or delayed."""
     halted_groups: int = 0
     """Groups that a dead job blocks."""
+    paused_groups: int = 0
+    """Their jobs count as blocked."""
+    rate_limited_groups: int = 0
+    """Groups whose next job waits only for their rate. That job counts as ready."""
 
 
 @dataclass(frozen=True)
@@ -138,36 +144,8 @@ class Queue(Remote):
         """
         if count < 1:
             raise invalid("the number of jobs must be positive")
-        body = present(queue=self.name, max=count, timeout_ms=millis(timeout, "take: timeout"))
-        session = await self._engine.session()
-
-        async def undo(request: int) -> None:
-            await session.withdraw(request)
-            # The request may have claimed jobs already, which only its response names.
-            again = body | {"wait_ms": 0}
-            try:
-                taken = await session.retry(path, lambda: again | session.id_fields(request))
-            except Error as error:
-                if error.reason == "CANCELLED":
-                    return
-                raise
-            if claims := [encode_claim(claim_of(job)) for job in taken["jobs"]]:
-                with suppress(PermissionDenied):
-                    await session.execute("/v1/queue/finish", {"releases": claims})
-
-        async def call(left: float | None) -> Json:
-            if not (response := await session.wait(path, body, left, undo))["jobs"]:
-                raise WaitTimeout("no job is ready")
-            return response
-
-        path = "/v1/queue/take"
-        try:
-            response = await self._engine.takes.run(
-                call, seconds(wait, "take: wait"), line=f"queue {self.name}"
-            )
-        except WaitTimeout:
-            return []
-        return [Job(self._engine, session, taken) for taken in response["jobs"]]
+        timeout_ms, wait = millis(timeout, "take: timeout"), seconds(wait, "take: wait")
+        return await take_jobs(self._engine, [self.name], count, wait, timeout_ms)
 
     async def work(
         self,
@@ -184,17 +162,7 @@ class Queue(Remote):
         cancels the handlers, and gives each job back once its handler has ended. So does
         `stop_timeout` passing, after which this returns within 2 seconds, even without a server.
         """
-        check_handler(handler)
-        engine = self._engine
-        with no_deadline():
-            handlers = TaskHandlers(handler)
-        stop_timeout = seconds(stop_timeout, "work: stop_timeout")
-        worker = Worker(engine, self.take, handlers, concurrency, stop, stop_timeout)
-        try:
-            await worker.run_for_task(on_cancel=worker.interrupt)
-        finally:
-            if engine.is_closed:
-                await handlers.cancel_all(GRACE)
+        await work(self._engine, [self.name], handler, concurrency, stop, stop_timeout)
 
     def job(self, number: int) -> JobRef:
         """This queue's job of that number, for its status or result or to cancel it. Makes no call.
@@ -334,6 +302,9 @@ class Queue(Remote):
         keep_dead: Seconds | None = None,
         burst: int | None = None,
         unordered: bool | None = None,
+        group_rate: int | None = None,
+        group_rate_period: Seconds | None = None,
+        group_burst: int | None = None,
     ) -> None:
         """Changes the given settings for all workers. Zero restores a default.
 
@@ -348,6 +319,9 @@ class Queue(Remote):
         job blocks nothing, and priorities apply within a group. It also applies to jobs that are
         enqueued from now on, and excludes `halt_on_dead`. A group's ordered and unordered jobs do
         not wait for each other.
+
+        `group_rate` limits each group as `rate` limits the queue, and also applies to jobs that
+        already wait. It fails with `UPGRADE_UNFINISHED` until all members run 0.1.7.
         """
         settings = present(
             attempts_max=attempts,
@@ -371,19 +345,27 @@ class Queue(Remote):
         ordering = present(
             halt_on_dead=halt_on_dead, group_concurrency=group_concurrency, fair=fair
         )
+        period_ms = millis(group_rate_period, "configure: group_rate_period")
         body = present(queue=self.name, settings=settings, policy=policy, ordering=ordering or None)
+        body |= present(
+            unordered=unordered, group_rate=encode_rate(group_rate, period_ms, group_burst)
+        )
+        is_off = {"group_rate": group_rate == 0, "unordered": unordered is False}
+        await self._set_policy(body, [option for option in is_off if is_off[option]])
 
-        async def send(request: Json) -> None:
-            with needing_upgrade("these queue settings"):
-                await self._engine.transport.call("/v1/queue/set_policy", request)
+    async def _set_policy(self, body: Json, turned_off: list[str]) -> None:
+        """A cluster that lacks an option has it turned off, so copied settings still work there.
 
+        After each rejection this leaves out one more of `turned_off`, which has the newest first.
+        """
         try:
-            await send(body | present(unordered=unordered))
+            with needing_upgrade("these queue settings"):
+                await self._engine.transport.call("/v1/queue/set_policy", body)
         except Error as error:
-            # A cluster that lacks the option has no unordered queue, so copied settings still work.
-            if unordered is not False or error.reason != "UPGRADE_UNFINISHED":
+            if not turned_off or error.reason != "UPGRADE_UNFINISHED":
                 raise
-            await send(body)
+            older = {field: value for field, value in body.items() if field != turned_off[0]}
+            await self._set_policy(older, turned_off[1:])
 
     @remote
     async def settings(self) -> QueueSettings | None:
@@ -400,9 +382,85 @@ class Queue(Remote):
         info = await self._info()
         return QueueStats(**{name: int(info.get(name, 0)) for name in QueueStats.__annotations__})
 
+    @remote
+    async def pause_group(self, group: str, duration: Seconds | None = None) -> None:
+        """Starts no job of this group for `duration` seconds, or else until `resume_group`.
+
+        The group need not have jobs. It accepts puts, and its running jobs go on. A pause never
+        shortens an earlier one. Like `resume_group` and `limit_group`, this fails with
+        `UPGRADE_UNFINISHED` until all members run 0.1.7.
+        """
+        pause_ms = millis(duration, "pause_group: duration")
+        await self._groups.configure(group, paused=True, pause_ms=pause_ms)
+
+    @remote
+    async def resume_group(self, group: str) -> None:
+        """Ends any pause of this group, also one that a handler's snooze began."""
+        await self._groups.configure(group, paused=False)
+
+    @remote
+    async def limit_group(
+        self,
+        group: str,
+        *,
+        rate: int | None = None,
+        rate_period: Seconds | None = None,
+        burst: int | None = None,
+        concurrency: int | None = None,
+    ) -> None:
+        """Gives a group its own limits, in place of `group_rate` and `group_concurrency`.
+
+        They also apply to jobs that already wait. Those that are not given stay as they are, and
+        zero removes one. `rate_period` and `burst` are kept only while the group has its own rate.
+        """
+        own_rate = encode_rate(rate, millis(rate_period, "limit_group: rate_period"), burst)
+        await self._groups.configure(group, rate=own_rate, concurrency=concurrency)
+
+    @remote
+    async def groups(self, limit: int | None = 50, *, paused_only: bool = False) -> list[GroupInfo]:
+        """The groups that have jobs, a pause or limits of their own. The list is no snapshot.
+
+        It has up to `limit`, at most 1,000, with the most waiting jobs first. With None, it has all
+        of them, by name. A member before 0.1.7 fails this and `group` with `UPGRADE_UNFINISHED`.
+        """
+        if limit is None:
+            return await self._groups.by_name(paused_only)
+        return await self._groups.largest(limit, paused_only)
+
+    @remote
+    async def group(self, group: str) -> GroupInfo | None:
+        """One group, or None if it has no jobs, no pause and no limits of its own. Linearizable."""
+        return await self._groups.one(group)
+
+    @property
+    def _groups(self) -> Groups:
+        return Groups(self._engine.transport, self.name)
+
     async def _info(self) -> Json:
-        response = await self._engine.transport.call("/v1/queue/list", {"queue": self.name})
-        return next((it for it in response["queues"] if it["name"] == self.name), {})
+        return await queue_info(self._engine, self.name)
+
+
+async def work(
+    engine: Engine,
+    queues: list[str],
+    handler: Callable[[Job], Awaitable[object]],
+    concurrency: int,
+    stop: Stop | None,
+    stop_timeout: Seconds | None,
+    in_order: bool = False,
+) -> None:
+    """`Queue.work` for any number of queues."""
+    check_handler(handler)
+    with no_deadline():
+        handlers = TaskHandlers(handler)
+    stop_timeout = seconds(stop_timeout, "work: stop_timeout")
+    takes = Takes(engine, queues, in_order=in_order)
+    worker = Worker(engine, takes.take, handlers, concurrency, stop, stop_timeout, takes.close)
+    try:
+        await worker.run_for_task(on_cancel=worker.interrupt)
+    finally:
+        if engine.is_closed:
+            await handlers.cancel_all(GRACE)
 
 
 async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list[Submitted]:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, TypedDict
 
+from ._groups import GroupInfo
 from ._job_state import state_of
 from ._transport import Transport
 from ._wire import Data, Json, decode, encode, invalid, needing_upgrade
@@ -57,6 +58,7 @@ class JobInfo:
     finished_at: datetime | None = field(default=None, compare=False)
     worker: str = field(default="", compare=False)
     """The name of the session that has claimed it."""
+    group_info: GroupInfo | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True)

@@ -7,12 +7,10 @@ from ._client import Client
 from ._deadlines import no_deadline
 from ._handlers import BlockingHandlers, Handlers, ThreadHandlers
 from ._jobs import Job
+from ._queue_lists import served_queues
 from ._takes import Takes
 from ._tasks import Stop
-from ._wire import invalid
 from ._worker import Worker
-
-QUEUES_MAX = 100
 
 
 @dataclass(frozen=True)
@@ -33,18 +31,16 @@ async def serve(
     workload: Workload,
     *,
     concurrency: int,
+    in_order: bool,
     drain: bool,
     stop: Stop | None,
     stop_timeout: float | None,
     is_hurried: Callable[[], bool] = lambda: False,
 ) -> Worker:
     """Runs jobs until stopped or cancelled, and then waits for them."""
-    names = list(dict.fromkeys(workload.queues))
+    names = served_queues(workload.queues)
     engine, prepare = workload.client._engine, None if drain else workload.prepare
-    # Each idle queue needs one of the client's waiting calls.
-    if not 1 <= len(names) <= (most := min(QUEUES_MAX, engine.settings.max_waits)):
-        raise invalid(f"a worker serves between 1 and {most} queues, not {len(names)}")
-    takes = Takes(map(workload.client.queue, names))
+    takes = Takes(engine, names, in_order=in_order)
 
     async def take(count: int) -> list[Job]:
         nonlocal prepare

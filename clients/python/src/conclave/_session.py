@@ -17,7 +17,7 @@ from ._losses import LossCallbacks
 from ._pools import Pool
 from ._progress import ProgressSaver
 from ._requests import Request, Requests
-from ._tasks import STOP_POLL, Interrupted, Scopes, Tasks, log, wait_for, warn_soon
+from ._tasks import STOP_POLL, Interrupted, Scopes, Tasks, Warnings, log, wait_for, warn_soon
 from ._transport import RENEW, Transport
 from ._wire import SESSION_ENDS, Json, encode, is_unknown_field, millis, present, revision_of
 from .errors import Error, Loss, PermissionDenied, SessionLost, Unauthenticated, Unavailable
@@ -50,6 +50,7 @@ class Session:
         self.requests = Requests()
         self.holdings = Holdings(self.requests)
         self.claims = Claims()
+        self.warnings = Warnings()
         self.pins: dict[str, Pin] = {}
         self.puts = Batches(lambda jobs: self.execute("/v1/queue/submit", {"jobs": jobs}))
         self.results = Batches(lambda it: self.execute("/v1/queue/complete", {"results": it}))

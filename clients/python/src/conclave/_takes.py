@@ -1,115 +1,79 @@
-"""Claims jobs from several queues, although one call can wait for only one."""
+"""Claims jobs for a consumer of several queues.
 
-import asyncio
+One take can name up to 100 queues, and then costs no more than a take for one. But the cluster
+refuses it as a whole if it runs 0.1.6, or if one of the queues is forbidden.
+
+So after a refusal, for whatever reason, the consumer makes one take for each queue. Its first take
+after a minute tries the lists again. A refusal has claimed nothing, so switching is safe.
+"""
+
 import math
-from collections import deque
-from collections.abc import Iterable
-from functools import partial
+from collections.abc import Awaitable, Callable
 
 from ._clock import now
+from ._engine import Engine
 from ._jobs import Job
-from ._queues import Queue
-from ._tasks import Tasks
-from .errors import Error
+from ._queue_lists import QUEUES_MAX, QueueList
+from ._rotation import Rotation
+from ._tasks import log
+from ._wire import Unsupported
+from .errors import Error, SessionLost, Unavailable
 
-# How long the waiting calls, and the jobs that they claim, outlast `take`. Also how long an empty
-# queue misses its turns while others have jobs.
-LINGER = 0.25
+RETRY_LISTS_AFTER = 60.0
 
 
 class Takes:
     """For one consumer, on the engine's loop. Queues with ready jobs take turns.
 
-    Once all are empty, each gets one waiting call, which a consumer of short jobs need not repeat.
+    With `in_order`, earlier queues go first instead. That needs a single list, so a refusal is
+    raised. `single` makes the list for a queue that gets takes of its own.
     """
 
-    def __init__(self, queues: Iterable[Queue]) -> None:
-        self._queues = list(queues)
-        # The queues without a waiting call.
-        self._rotation = deque(self._queues)
-        self._found_empty: dict[Queue, float] = {}
-        self._waits = Tasks()
-        self._arrived: deque[Job] = deque()
-        self._error: Error | None = None
-        self._wait_ended = asyncio.Event()
-        self._lingering: asyncio.TimerHandle | None = None
+    def __init__(
+        self,
+        engine: Engine,
+        names: list[str],
+        *,
+        in_order: bool = False,
+        single: type[QueueList] = QueueList,
+    ) -> None:
+        lists = [names[start : start + QUEUES_MAX] for start in range(0, len(names), QUEUES_MAX)]
+        self._engine, self._in_order = engine, in_order
+        self._together = Rotation([QueueList(engine, it, in_order) for it in lists])
+        self._separately = Rotation([single(engine, [name]) for name in names])
+        self._separately_until = math.inf if len(names) == 1 else -math.inf
 
     async def take(self, count: int) -> list[Job]:
         """Waits for at least one job, and at most `count`. Cancelling loses none."""
-        if len(self._queues) == 1:
-            return await self._queues[0].take(count)
-        if self._lingering:
-            self._lingering.cancel()
-        try:
-            return await self._take_round_robin(count)
-        finally:
-            # A busy consumer must leave jobs, and a queue's rate, to others.
-            self._lingering = asyncio.get_running_loop().call_later(LINGER, self.close)
+        return await self._falling_back(Rotation.take, count)
 
     async def take_remaining(self, count: int) -> list[Job]:
         """Like `take`, but returns nothing once no job is ready or claimed. Do not mix the two."""
-        while True:
-            for _ in self._queues:
-                if jobs := await self._next().take(count, wait=0):
-                    return jobs
-            # A limit may withhold ready jobs, and running ones may enqueue others.
-            for _ in self._queues:
-                if await _is_active(queue := self._next()):
-                    break
-            else:
-                return []
-            if jobs := await queue.take(count, wait=LINGER):
-                return jobs
+        return await self._falling_back(Rotation.take_remaining, count)
 
     def close(self) -> None:
         """Ends the waiting calls, and gives back what they have claimed, until the next `take`."""
-        self._waits.cancel()
-        while self._arrived:
-            self._arrived.pop()._abandon()
+        self._together.close()
+        self._separately.close()
 
-    async def _take_round_robin(self, count: int) -> list[Job]:
-        recently = now() - LINGER
-        while not self._arrived:
-            if error := self._error:
-                self._error = None
-                raise error
-            for queue in self._rotation:
-                if self._found_empty.get(queue, -math.inf) < recently:
-                    break
-            else:
-                await self._wait_for_any()
-                continue
-            self._rotation.remove(queue)
-            self._rotation.append(queue)
-            if jobs := await queue.take(count, wait=0):
-                return jobs
-            self._found_empty[queue] = now()
-        return [self._arrived.popleft() for _ in range(min(count, len(self._arrived)))]
+    async def _falling_back(
+        self, take: Callable[[Rotation, int], Awaitable[list[Job]]], count: int
+    ) -> list[Job]:
+        if now() >= self._separately_until:
+            self._separately.close()
+            try:
+                return await take(self._together, count)
+            except Error as error:
+                self._fall_back_or_raise(error)
+        return await take(self._separately, count)
 
-    def _next(self) -> Queue:
-        self._rotation.rotate(-1)
-        return self._rotation[-1]
-
-    async def _wait_for_any(self) -> None:
-        while self._rotation:
-            queue = self._rotation.popleft()
-            self._waits.spawn(self._wait(queue)).add_done_callback(partial(self._return, queue))
-        self._wait_ended.clear()
-        await self._wait_ended.wait()
-
-    async def _wait(self, queue: Queue) -> None:
-        try:
-            self._arrived.extend(await queue.take())
-        except Error as error:
-            self._error = error
-
-    def _return(self, queue: Queue, _: object) -> None:
-        self._rotation.append(queue)
-        self._found_empty.pop(queue, None)
-        self._wait_ended.set()
-
-
-async def _is_active(queue: Queue) -> bool:
-    if not (info := await queue._info()):
-        return False
-    return bool(int(info["claimed"]) or (int(info["ready"]) and not info["settings"].get("paused")))
+    def _fall_back_or_raise(self, error: Error) -> None:
+        if self._in_order and error.reason == "UPGRADE_UNFINISHED":
+            message = "a worker that serves queues in order needs 0.1.7; finish the upgrade"
+            raise Unsupported(message, error.reason) from error
+        is_outage = isinstance(error, Unavailable | SessionLost) or self._engine.is_closed
+        if is_outage or self._in_order:
+            raise error
+        self._together.close()
+        self._separately_until = now() + RETRY_LISTS_AFTER
+        log.info("asking each queue by itself, since a take for several was refused: %s", error)

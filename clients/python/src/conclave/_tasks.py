@@ -144,3 +144,15 @@ async def acquire(semaphore: asyncio.Semaphore, timeout: float) -> bool:
 def warn_soon(message: str, *arguments: object) -> None:
     """Logs in the loop's next turn, so that a log handler's exception cannot reach the caller."""
     asyncio.get_running_loop().call_soon(log.warning, message, *arguments)
+
+
+class Warnings:
+    """Logs each message once, whatever its arguments. Used on the engine's loop."""
+
+    def __init__(self) -> None:
+        self._logged: set[str] = set()
+
+    def once(self, message: str, *arguments: object) -> None:
+        if message not in self._logged:
+            self._logged.add(message)
+            warn_soon(message, *arguments)

@@ -79,6 +79,10 @@ class Unrouted(Rejected):
     """A 404 that is not Conclave's: a proxy may have no route, as during a deployment."""
 
 
+class Unsupported(errors.Error):
+    """An `UPGRADE_UNFINISHED` that ends a worker, since it can claim nothing until the upgrade."""
+
+
 class Fence(Protocol):
     """Anything that can guard a write: a grant, a leadership or a `Guard`."""
 
@@ -172,6 +176,8 @@ def is_transient(error: BaseException) -> bool:
     """Whether the cause of this error usually ends by itself."""
     if isinstance(error, errors.Unavailable | errors.SessionLost):
         return True
+    if isinstance(error, Unsupported):
+        return False
     return isinstance(error, errors.Error) and error.reason in _TRANSIENT
 
 

@@ -265,7 +265,7 @@ class Worker:
             self.failures += 1
             await job.fail(outcome.error, delay=outcome.retry_delay, dead=outcome.is_permanent)
         elif outcome.snooze is not None:
-            await job._snooze(outcome.snooze)
+            await job._snooze(outcome.snooze, outcome.snoozes_group)
         elif job.stop_reason:
             # The handler has caught its cancellation, and may have skipped work.
             await job._release()

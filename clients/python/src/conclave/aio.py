@@ -6,6 +6,7 @@ from ._counting import Barrier, Counter, Passage, Sequence, SequenceKey
 from ._deadlines import deadline
 from ._elections import Election, Leader, Leadership
 from ._grants import Contention
+from ._groups import GroupInfo, GroupRate
 from ._job_refs import JobRef, JobStatus
 from ._jobs import BatchOutcome, Job, JobOptions, NewJob, Submitted
 from ._keys import Event, Keys, KeyValue
@@ -31,6 +32,8 @@ __all__ = [
     "Election",
     "Event",
     "Grant",
+    "GroupInfo",
+    "GroupRate",
     "Guard",
     "Instance",
     "Job",

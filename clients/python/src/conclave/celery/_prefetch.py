@@ -9,9 +9,10 @@ from .. import aio
 from .._batches import Batches
 from .._clock import now, sleep
 from .._engine import Remote
+from .._queue_lists import QueueList
 from .._takes import Takes
 from .._tasks import RETRY_PAUSE, log
-from .._wire import Json, Seconds
+from .._wire import Json
 from ..errors import ClaimLost, Error, SessionLost
 
 TAKE_MAX = 128
@@ -40,7 +41,7 @@ class Prefetch(Remote):
 
     async def run(self, queues: list[str], emit: Callable[[list[aio.Job]], None]) -> None:
         """Emits jobs until it is cancelled or the session is lost."""
-        takes = Takes(_PatientQueue(self._client._link, name) for name in queues)
+        takes = Takes(self._engine, queues, single=_PatientQueue)
         try:
             while True:
                 room = await self._wait_for_room()
@@ -134,23 +135,22 @@ class Prefetch(Remote):
             job._session.abandon(rejection)
 
 
-class _PatientQueue(aio.Queue):
+class _PatientQueue(QueueList):
     """Seems empty while the cluster refuses it, so that the consumer's other queues go on."""
 
     _refused_until = -math.inf
 
-    async def take(
-        self, count: int = 1, *, wait: Seconds | None = None, timeout: Seconds | None = None
-    ) -> list[aio.Job]:
+    async def take(self, count: int = 1, *, wait: float | None = None) -> list[aio.Job]:
         while True:
             if now() < self._refused_until:
                 if wait is not None:
                     return []
                 await sleep(self._refused_until - now())
             try:
-                return await super().take(count, wait=wait, timeout=timeout)
+                return await super().take(count, wait=wait)
             except Error as error:
                 if self._engine.is_transient(error) or self._engine.is_closed:
                     raise
-                log.error("failed to claim tasks of the queue %r; retrying: %s", self.name, error)
+                [name] = self._names
+                log.error("failed to claim tasks of the queue %r; retrying: %s", name, error)
                 self._refused_until = now() + REFUSAL_PAUSE

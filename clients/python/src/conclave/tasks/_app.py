@@ -102,6 +102,7 @@ class App:
         queues: str | Sequence[str] | None = None,
         *,
         concurrency: int = 1,
+        in_order: bool = False,
         drain: bool = False,
         stop: Stop | None = None,
         stop_timeout: Seconds | None = None,
@@ -109,10 +110,16 @@ class App:
         """Runs tasks in this process, like the worker command, until `stop` is set or Ctrl-C.
 
         With `drain`, it also returns once no job is ready or running, and installs no schedules.
+        With `in_order`, earlier `queues` go first instead of taking turns; see `Client.work`.
         """
         asyncio.run(
             self.awork(
-                queues, concurrency=concurrency, drain=drain, stop=stop, stop_timeout=stop_timeout
+                queues,
+                concurrency=concurrency,
+                in_order=in_order,
+                drain=drain,
+                stop=stop,
+                stop_timeout=stop_timeout,
             )
         )
 
@@ -121,14 +128,24 @@ class App:
         queues: str | Sequence[str] | None = None,
         *,
         concurrency: int = 1,
+        in_order: bool = False,
         drain: bool = False,
         stop: Stop | None = None,
         stop_timeout: Seconds | None = None,
     ) -> None:
         """`work` with async tasks on the current loop. Cancelling it is like setting `stop`."""
+        if in_order and queues is None:
+            raise invalid("in_order needs the queues, in their order")
         workload = self._workload([queues] if isinstance(queues, str) else queues)
         timeout = None if stop_timeout is None else seconds(stop_timeout, "work: stop_timeout")
-        await serve(workload, concurrency=concurrency, drain=drain, stop=stop, stop_timeout=timeout)
+        await serve(
+            workload,
+            concurrency=concurrency,
+            in_order=in_order,
+            drain=drain,
+            stop=stop,
+            stop_timeout=timeout,
+        )
 
     def close(self) -> None:
         """Closes the client. The next use connects again, and rereads the environment."""

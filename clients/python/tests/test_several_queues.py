@@ -1,0 +1,169 @@
+"""One worker for several queues."""
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from harness import WAIT, Proxy, free_port, post, rejection, server, until
+
+import conclave
+from conclave import Client, Error, InvalidArgument, Job, NewJob, aio
+from conclave._transport import Body, Transport
+from conclave._wire import Json
+from conclave.tasks import App
+from conclave.testing import Cluster
+
+OLD_MEMBER = rejection(400, 3, "INVALID_ARGUMENT", "unrecognized field name 'queues' at line 1")
+
+
+@contextmanager
+def working(
+    client: Client, queues: list[str], handler: Callable[[Job], object], **options: Any
+) -> Iterator[None]:
+    stop = threading.Event()
+    with ThreadPoolExecutor() as threads:
+        worker = threads.submit(client.work, queues, handler, stop=stop, **options)
+        try:
+            yield
+        finally:
+            stop.set()
+            worker.result(WAIT)
+
+
+def waiting(endpoint: str, queue: str) -> int:
+    found = post(endpoint, "/v1/queue/list", queue=queue, with_idle=True)["queues"]
+    return sum(int(it["waiting"]) for it in found)
+
+
+@pytest.fixture
+def takes(monkeypatch: pytest.MonkeyPatch) -> list[Json]:
+    """The requests for jobs."""
+    call, sent = Transport.call, []
+
+    async def record(self: Transport, path: str, body: Body, **options: Any) -> Json:
+        if path == "/v1/queue/take":
+            sent.append(body() if callable(body) else body)
+        return await call(self, path, body, **options)
+
+    monkeypatch.setattr(Transport, "call", record)
+    return sent
+
+
+@pytest.mark.parametrize("is_member_old", [False, True])
+def test_busy_queues_get_equal_turns_among_empty_ones(
+    proxy: Proxy, proxied: Client, name: str, is_member_old: bool
+) -> None:
+    if is_member_old:
+        proxy.reject_text, proxy.rejection = {b'"queues"'}, OLD_MEMBER
+    queues, order = [f"{name}-{it}" for it in range(12)], list[str]()
+    busy = [queues[3], queues[4], queues[10]]
+    proxied.put_jobs(NewJob(queue, "") for queue in busy * 5)
+    with working(proxied, [*queues, queues[3]], lambda job: order.append(job.queue)):
+        until(lambda: len(order) == 15)
+    assert order == busy * 5 and proxy.rejected == is_member_old
+
+
+def test_in_order_a_later_queue_gets_only_what_is_left(cluster: Cluster, name: str) -> None:
+    urgent, bulk, ran = f"{name}-urgent", f"{name}-bulk", list[bytes]()
+
+    async def main() -> None:
+        async def handle(job: aio.Job) -> None:
+            ran.append(job.body)
+            if job.body == b"c":
+                await client.queue(urgent).put("d")
+            elif job.body == b"e":
+                stop.set()
+
+        stop = asyncio.Event()
+        async with aio.connect(cluster.endpoints) as client:
+            await client.put_jobs(NewJob(bulk, it) for it in "ce")
+            await client.put_jobs(NewJob(urgent, it) for it in "ab")
+            await client.work([urgent, bulk], handle, in_order=True, stop=stop)
+
+    asyncio.run(asyncio.wait_for(main(), WAIT))
+    assert b"".join(ran) == b"abcde"
+
+
+def test_a_job_costs_as_many_log_entries_with_20_queues_as_with_one(
+    conclave_fresh_cluster: Cluster,
+) -> None:
+    [endpoint] = conclave_fresh_cluster.endpoints
+
+    def entries() -> int:
+        return int(post(endpoint, "/v3/maintenance/status")["raftIndex"])
+
+    def cost(queues: list[str]) -> int:
+        ran: list[Job] = []
+        with working(client, queues, ran.append):
+            until(lambda: waiting(endpoint, queues[-1]))
+            before = entries()
+            for count in range(1, 11):
+                client.queue(queues[-1]).put("")
+                until(lambda: len(ran) == count and waiting(endpoint, queues[-1]))  # noqa: B023
+            return (entries() - before) // 10
+
+    with conclave_fresh_cluster.connect(ttl=600) as client:
+        assert cost([f"q{it}" for it in range(20)]) == cost(["alone"])
+
+
+def test_a_worker_goes_through_an_upgrade_and_changes_over(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, takes: list[Json]
+) -> None:
+    """Begins with 0.1.6 itself if `LAST_RELEASE_BINARY` names it, and else at its apply version."""
+    monkeypatch.setattr("conclave._takes.RETRY_LISTS_AFTER", 0.2)
+    port, queues, ran = free_port(), ["a", "b", "c"], set[int]()
+    endpoint, numbers = f"127.0.0.1:{port}", list[int]()
+    held = ["--members=default={peer}", "--hold-upgrade"]
+    old = os.environ.get("LAST_RELEASE_BINARY", cluster.binary)
+
+    def run_jobs() -> None:
+        numbers.extend(client.put_jobs(NewJob(queue, "") for queue in queues))
+        until(lambda: ran == set(numbers))
+
+    def has_changed_over() -> bool:
+        takes.clear()
+        run_jobs()
+        return bool(takes) and all("queues" in it for it in takes)
+
+    with (
+        conclave.connect(endpoint, ttl=600, timeout=WAIT) as client,
+        ExitStack() as worker,
+    ):
+        with server(old, tmp_path, port, *held):
+            worker.enter_context(working(client, queues, lambda job: ran.add(job.number)))
+            run_jobs()
+            session = client.session()
+            with pytest.raises(Error) as failed:
+                client.work(queues, print, in_order=True)
+            assert failed.value.reason == "UPGRADE_UNFINISHED"
+            numbers.extend(client.put_jobs(NewJob(queue, "") for queue in queues * 5))
+        with server(cluster.binary, tmp_path, port), client, worker:
+            until(has_changed_over)
+            until(lambda: [waiting(endpoint, queue) for queue in queues] == [1, 1, 1])
+            assert not session.lost and not any(client.queue(it).find() for it in queues)
+
+
+def test_a_stop_keeps_the_session_while_an_old_member_refuses_the_take(
+    proxy: Proxy, proxied: Client
+) -> None:
+    proxy.reject_text, proxy.rejection, proxy.rejection_delay = {b'"queues"'}, OLD_MEMBER, 0.5
+    session = proxied.session()
+    with working(proxied, ["a", "b"], print):
+        until(lambda: proxy.rejected)
+    assert not session.lost
+
+
+def test_bad_lists_of_queues_are_rejected(client: Client, name: str) -> None:
+    for queues in ([], [name, ""], [f"{name}-{it}" for it in range(101)]):
+        with pytest.raises(InvalidArgument):
+            client.work(queues, print)
+    with pytest.raises(TypeError, match="name of a queue"):
+        client.work([client.queue(name)], print)  # type: ignore[list-item]
+    with pytest.raises(InvalidArgument, match="in_order needs the queues"):
+        App().work(in_order=True)
