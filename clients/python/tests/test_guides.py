@@ -14,8 +14,8 @@ PAGES = [ROOT / "README.md", ROOT / "docs/integrations/celery.md"]
 EXAMPLES = [
     pytest.param(code, id=page.stem)
     for page in [*PAGES, *sorted(ROOT.glob("docs/guides/*.md"))]
-    # test_long_jobs.py runs these, which are servers.
-    if page.stem != "long-jobs"
+    # These pages have servers, and test files of their own.
+    if page.stem not in ("long-jobs", "webhooks")
     for code in re.findall(r"^```python\n(.*?)^```", page.read_text("utf-8"), re.M | re.S)
 ]
 
