@@ -22,7 +22,7 @@ use crate::{
     },
     namespace::Namespace,
     primitives::{lock::LockRequest, observe::Observer, timestamps::Timestamps},
-    queue::{Queue, admin::QueueAdmin},
+    queue::{Queue, admin::QueueAdmin, set::QueueSet},
     session::{
         Session, SessionOptions,
         credentials::Credentials,
@@ -149,6 +149,12 @@ impl Client {
     /// fail in a [namespace](Client::namespace).
     pub fn queue(&self, name: impl Into<String>) -> Queue {
         Queue::new(SessionSource::Shared(self.clone()), name.into())
+    }
+
+    /// Like [`Client::queue`], but to claim jobs from 1 to 100 queues at once. Repeated names are
+    /// dropped.
+    pub fn queue_set<N: Into<String>>(&self, names: impl IntoIterator<Item = N>) -> QueueSet {
+        QueueSet::new(SessionSource::Shared(self.clone()), names)
     }
 
     /// Opens a session, which renews itself until it is closed or dropped.

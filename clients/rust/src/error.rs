@@ -583,6 +583,14 @@ pub(crate) fn joined<T>(ended: Result<Result<T, Error>, JoinError>) -> Result<T,
     })
 }
 
+/// The error for an argument that the client rejects by itself.
+pub(crate) fn invalid(message: String) -> Error {
+    Error::InvalidArgument {
+        reason: "INVALID_ARGUMENT".to_owned(),
+        message,
+    }
+}
+
 /// The error for a response that lacks a required field.
 pub(crate) fn incomplete(field: &str) -> Error {
     Error::Server {

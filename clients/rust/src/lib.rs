@@ -38,6 +38,8 @@
 //! | exclude others, or limit how many run | [`Client::lock`], [`LockRequest`] |
 //! | have one leader, or spread slots over instances | [`Client::lead`], [`Client::slots`], [`Observer`] |
 //! | enqueue and run jobs | [`Client::queue`], [`NewJob`], [`Worker`]; [`QueueAdmin`] for operators; the cargo feature `tasks` for typed jobs |
+//! | serve several queues with one worker | [`Client::queue_set`] |
+//! | limit or pause one tenant's jobs | [`Next::snooze_group`], [`QueueAdmin::limit_group`], [`QueueAdmin::groups`] |
 //! | follow or cancel a job, and resume a long one | [`Queue::job`], [`Job::set_progress`] |
 //! | order events | [`Client::timestamp`], [`SafePoint`] |
 //! | count, or wait for others | [`Counter`], [`Barrier`], [`Sequence`] |
@@ -122,14 +124,15 @@ pub use builder::ClientBuilder;
 pub use bytes::Bytes;
 pub use cache::{Cache, CacheSnapshot};
 pub use client::{Client, ServerStatus};
+pub use conclave_proto::v1::SetQueuePolicyRequest as QueueOptions;
 pub use conclave_proto::v1::history_event::Subject as HistorySubject;
 pub use conclave_proto::v1::job_info::Status as JobStatus;
 pub use conclave_proto::v1::{
     BarrierInfo, BatchOutcome, BlockedSlot, CallerLoad, Clock, Contender, CounterInfo, Deadlock,
-    DeadlockWait, ElectionInfo, HistoryEvent, HistoryGap, HistoryHolder, JobInfo, Leader, LockInfo,
-    Member, QueueDiskStatus, QueueInfo, QueueOrdering, QueuePolicy, QueueSettings, QueueTotals,
-    SafePointHold, SafePointInfo, SafePointPin, ScheduleInfo, SessionInfo, SetQueuePolicyRequest,
-    SlotMember, SlotsInfo, SpaceNotice, StatusResponse, StepDown, TakenJob,
+    DeadlockWait, ElectionInfo, GroupInfo, GroupRate, HistoryEvent, HistoryGap, HistoryHolder,
+    JobInfo, Leader, LockInfo, Member, QueueDiskStatus, QueueInfo, QueueOrdering, QueuePolicy,
+    QueueSettings, QueueTotals, SafePointHold, SafePointInfo, SafePointPin, ScheduleInfo,
+    SessionInfo, SlotMember, SlotsInfo, SpaceNotice, StatusResponse, StepDown, TakenJob,
 };
 #[cfg(feature = "discovery")]
 pub use discovery::{
@@ -155,10 +158,14 @@ pub use primitives::safe_point::{Pin, SafePoint, SafePointDetails};
 pub use primitives::sequence::{Numbered, Sequence};
 pub use primitives::slots::{Slot, Slots};
 pub use primitives::transfer::Transfer;
-pub use queue::admin::{BatchProgress, ChangeProgress, JobSearch, QueueAdmin, Redriven, Rule};
+pub use queue::admin::{
+    BatchProgress, ChangeProgress, GroupLimits, GroupSearch, JobSearch, LargestGroups, QueueAdmin,
+    Redriven, Rule, SetQueuePolicyRequest,
+};
 pub use queue::job::{Claim, Job};
 pub use queue::job_ref::JobRef;
 pub use queue::outcome::{ClaimEnd, JobOutcome};
+pub use queue::set::QueueSet;
 pub use queue::trace::TraceContext;
 pub use queue::work::{Next, Worker};
 pub use queue::{NewJob, PutJob, Queue, Take};

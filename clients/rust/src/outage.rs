@@ -93,7 +93,7 @@ impl Client {
     /// Creates a [`Worker`] for this queue that outlasts outages. It opens a session with these
     /// options, and a new one whenever that is lost.
     pub fn worker(&self, queue: impl Into<String>, options: SessionOptions) -> Worker {
-        Worker::with_own_sessions(self.clone(), self.queue(queue), options)
+        Worker::with_own_sessions(self.clone(), self.queue(queue).to_set(), options)
     }
 
     /// Like [`stand_by`], but outlasts outages. It opens a session with these options, and a new

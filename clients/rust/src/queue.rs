@@ -2,46 +2,42 @@
 
 pub(crate) mod admin;
 pub(crate) mod failure;
+mod group_snooze;
 pub(crate) mod job;
 pub(crate) mod job_ref;
 pub(crate) mod merge;
 mod new_job;
 pub(crate) mod outcome;
 pub(crate) mod progress;
+pub(crate) mod set;
+mod take;
 pub(crate) mod trace;
 pub(crate) mod work;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    future::IntoFuture,
-    pin::Pin,
     sync::Arc,
     time::Duration,
 };
 
-use conclave_proto::v1::{
-    self, FinishJobsRequest, Guard, JobClaim, PutJobsRequest, RequestNumber, TakeJobsRequest,
-};
+use conclave_proto::v1::{self, FinishJobsRequest, Guard, JobClaim, PutJobsRequest, RequestNumber};
 use prost::Message;
-use tokio::time::Instant;
 
-pub use self::new_job::NewJob;
 use self::trace::TraceContext;
 use self::{
     admin::QueueAdmin,
     job::{Claim, Finish},
     job_ref::JobRef,
     new_job::{has_options, version_of},
+    set::QueueSet,
     work::Worker,
 };
+pub use self::{new_job::NewJob, take::Take};
 use crate::{
     error::{Error, joined},
     session::{
         Core, Session,
-        idempotent::{
-            self, despite_rejected_login, execute, execute_now, long_poll, retry,
-            retry_until_response, retry_wait, wait_ms,
-        },
+        idempotent::{despite_rejected_login, execute, execute_now, long_poll},
         renewals::Renewable as _,
         shared::SessionSource,
     },
@@ -141,15 +137,15 @@ impl Queue {
     /// Looks up the session for one call.
     async fn bind(&self) -> Result<BoundQueue, Error> {
         self.source.namespace().allow_queues()?;
-        Ok(self.bound_to(self.source.session().await?))
-    }
-
-    fn bound_to(&self, session: Session) -> BoundQueue {
-        BoundQueue {
-            session,
+        Ok(BoundQueue {
+            session: self.source.session().await?,
             name: self.name.clone(),
             guard: self.guard.clone(),
-        }
+        })
+    }
+
+    pub(crate) fn to_set(&self) -> QueueSet {
+        QueueSet::of_one(self.source.clone(), self.name.clone(), self.guard.clone())
     }
 
     /// Enqueues jobs only while this token holds the named lock or election. Once it is lost, calls
@@ -206,12 +202,7 @@ impl Queue {
 
     /// Once awaited, claims a job, waiting for one as long as the session lives.
     pub fn take(&self) -> Take {
-        Take {
-            queue: self.clone(),
-            max: 1,
-            wait: None,
-            timeout: None,
-        }
+        self.to_set().take()
     }
 
     /// Acknowledges jobs in batches. Returns the numbers of the jobs whose claims had already
@@ -250,21 +241,13 @@ impl Queue {
     /// Resolves when this session's dropped requests for jobs are cancelled and the jobs they
     /// claimed are released. Times out after five seconds.
     pub async fn withdrawn(&self) {
-        if let Some(session) = self.source.current() {
-            session.core().takes_withdrawn().await;
-        }
+        self.source.takes_withdrawn().await;
     }
 
     /// Creates a [`Worker`], which claims jobs and runs a handler for each. With a handle from
     /// the client, it outlasts outages in sessions of its own, which have the shared session's options.
     pub fn worker(&self) -> Worker {
-        match &self.source {
-            SessionSource::Fixed(session) => Worker::new(self.bound_to(session.clone())),
-            SessionSource::Shared(client) => {
-                let options = client.shared.options.clone();
-                Worker::with_own_sessions(client.clone(), self.clone(), options)
-            }
-        }
+        self.to_set().worker()
     }
 }
 
@@ -275,16 +258,6 @@ impl BoundQueue {
         let attempt = |number| attempt_put(core, number, jobs.to_vec(), self.guard.clone());
         let put = execute(core, attempt).await?;
         Ok(PutJob::all(put.numbers, &put.known))
-    }
-
-    /// Claims up to `max` jobs, waiting for one as long as the session lives.
-    fn take(&self, max: u32) -> Take {
-        let queue = Queue {
-            source: SessionSource::Fixed(self.session.clone()),
-            name: self.name.clone(),
-            guard: self.guard.clone(),
-        };
-        queue.take().max(max)
     }
 }
 
@@ -308,193 +281,6 @@ async fn attempt_put(
     };
     let call = Renamed(method, call);
     long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call).await
-}
-
-/// A request for jobs. Await it to claim them. Created by [`Queue::take`].
-///
-/// Dropping the request cancels it in the background, and releases any jobs already claimed.
-///
-/// ```no_run
-/// # async fn example(queue: conclave_client::Queue) -> Result<(), conclave_client::Error> {
-/// use std::time::Duration;
-///
-/// // Up to ten jobs; none if there are none in five seconds.
-/// let claims = queue.take().max(10).wait(Duration::from_secs(5)).await?;
-/// # Ok(()) }
-/// ```
-#[derive(Clone, Debug)]
-#[must_use = "a request does nothing unless awaited"]
-pub struct Take {
-    queue: Queue,
-    max: u32,
-    wait: Option<Duration>,
-    timeout: Option<Duration>,
-}
-
-impl Take {
-    /// Claims up to this many jobs: at most 1,000, and 1 MiB in total. The request does not wait
-    /// for a full batch.
-    pub fn max(mut self, max: u32) -> Take {
-        self.max = max;
-        self
-    }
-
-    /// Waits at most this long, by the cluster's clock, and then returns no jobs.
-    pub fn wait(mut self, limit: Duration) -> Take {
-        self.wait = Some(limit);
-        self
-    }
-
-    /// Does not wait.
-    pub fn try_now(self) -> Take {
-        self.wait(Duration::ZERO)
-    }
-
-    /// Expires the claims after this time even if the session is still alive, unless
-    /// [`Claim::extend`] is called.
-    pub fn timeout(mut self, timeout: Duration) -> Take {
-        self.timeout = Some(timeout);
-        self
-    }
-
-    async fn run(self) -> Result<Vec<Claim>, Error> {
-        let queue = self.queue.bind().await?;
-        let core = queue.session.core();
-        let line = || format!("queue {}", self.queue.name);
-        let request = |wait| self.request(&queue, wait);
-        let started = Instant::now();
-        let mut left = self.wait;
-        loop {
-            match core.window.wait(line, left, request).await {
-                // A retried request also gets no jobs if its claims have ended in the meantime.
-                Err(Error::WaitTimedOut) => {}
-                claims => return claims,
-            }
-            left = self.wait.map(|wait| wait.saturating_sub(started.elapsed()));
-            if left.is_some_and(|left| left.as_millis() == 0) {
-                return Ok(Vec::new());
-            }
-        }
-    }
-
-    /// Fails with [`Error::WaitTimedOut`] if there are no jobs.
-    async fn request(
-        &self,
-        queue: &BoundQueue,
-        wait: Option<Duration>,
-    ) -> Result<Vec<Claim>, Error> {
-        let core = queue.session.core();
-        let mut pending = PendingTake {
-            request: core.begin_request()?,
-            call: TakeJobsRequest {
-                queue: self.queue.name.clone(),
-                session_id: core.id(),
-                max: self.max,
-                // Zero would mean no timeout.
-                timeout_ms: self.timeout.map_or(0, |timeout| ms(timeout).max(1)),
-                ..TakeJobsRequest::default()
-            },
-            queue: queue.clone(),
-            is_over: false,
-        };
-        let started = Instant::now();
-        let attempt = || {
-            let left = wait.map(|wait| wait.saturating_sub(started.elapsed()));
-            pending.attempt(wait, left)
-        };
-        let (taken, is_over) = retry_wait(core, pending.request, attempt).await;
-        pending.is_over = is_over;
-        let taken = taken?;
-        // After a suspend, the response may contain jobs that have since been reassigned.
-        match core.lost_now() {
-            Some(reason) => Err(Error::SessionLost(reason)),
-            None if taken.jobs.is_empty() => Err(Error::WaitTimedOut),
-            None => Ok(claims(queue, taken)),
-        }
-    }
-}
-
-impl IntoFuture for Take {
-    type Output = Result<Vec<Claim>, Error>;
-    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
-    }
-}
-
-/// A pending request for jobs. Dropping it withdraws it in the background.
-struct PendingTake {
-    queue: BoundQueue,
-    request: u64,
-    call: TakeJobsRequest,
-    is_over: bool,
-}
-
-impl PendingTake {
-    fn attempt(
-        &self,
-        wait: Option<Duration>,
-        left: Option<Duration>,
-    ) -> impl Future<Output = Result<v1::TakeJobsResponse, Failed>> + use<> {
-        let core = Arc::clone(self.queue.session.core());
-        let call = TakeJobsRequest {
-            number: Some(core.number(self.request)),
-            wait_ms: wait_ms(wait, left),
-            ..self.call.clone()
-        };
-        // The response may be large, so allow more time.
-        let at_least = |time: Duration| time.max(LONG_CALL);
-        let (wait, left) = (wait.map(at_least), left.map(at_least));
-        async move { long_poll(core.transport(), wait, left, call).await }
-    }
-}
-
-impl Drop for PendingTake {
-    fn drop(&mut self) {
-        if self.is_over {
-            return;
-        }
-        let dropped = PendingTake {
-            queue: self.queue.clone(),
-            request: self.request,
-            call: self.call.clone(),
-            is_over: true,
-        };
-        let core = Arc::clone(self.queue.session.core());
-        core.dropped_takes.send_modify(|count| *count += 1);
-        core.transport().runtime().clone().spawn(async move {
-            if let Err(error) = withdraw(&dropped).await {
-                tracing::debug!(%error, "failed to cancel a dropped take");
-            }
-            core.dropped_takes.send_modify(|count| *count -= 1);
-        });
-    }
-}
-
-/// Withdraws a pending request for jobs. The cluster may already have claimed jobs for it, so this
-/// resends the request to get its response and releases them.
-async fn withdraw(take: &PendingTake) -> Result<(), Error> {
-    let core = take.queue.session.core();
-    retry(core, || idempotent::withdraw(core, take.request)).await?;
-    let again = || despite_rejected_login(take.attempt(Some(Duration::ZERO), Some(Duration::ZERO)));
-    match retry_until_response(core, take.request, again).await {
-        Ok(taken) => {
-            let claims = claims(&take.queue, taken);
-            let finish = Finish {
-                releases: claims.into_iter().map(Claim::end).collect(),
-                ..Finish::default()
-            };
-            finish.send(&take.queue.session).await.map(drop)
-        }
-        Err(Error::Cancelled) => Ok(()),
-        Err(error) => Err(error),
-    }
-}
-
-fn claims(queue: &BoundQueue, taken: v1::TakeJobsResponse) -> Vec<Claim> {
-    let jobs = taken.jobs.into_iter();
-    jobs.map(|job| Claim::new(queue.clone(), job)).collect()
 }
 
 impl Finish {
@@ -530,6 +316,12 @@ impl Finish {
                 self.acks.extend(results.iter().filter_map(|it| it.claim));
                 self.send_once(core).await
             }
+            Err(error)
+                if group_snooze::is_among(&self.snoozes) && group_snooze::can_fall_back(&error) =>
+            {
+                group_snooze::fall_back(&mut self.snoozes, &error);
+                self.send_once(core).await
+            }
             finished => finished,
         }
     }
@@ -538,6 +330,7 @@ impl Finish {
         let is_newer =
             self.results.len() + self.snoozes.len() > 0 || self.jobs.iter().any(has_options);
         let method = match version_of(&self.jobs) {
+            _ if group_snooze::is_among(&self.snoozes) => Some(group_snooze::METHOD),
             Some(6) => Some("Queue/Finish@6"),
             Some(_) => Some("Queue/Finish@7"),
             None => is_newer.then_some("Queue/Complete"),

@@ -53,7 +53,7 @@ use crate::{
         barrier::Barrier, contention::Contended, counter::Counter, election::Campaign,
         lock::LockRequest, safe_point::SafePoint, sequence::Sequence, timestamps::Timestamps,
     },
-    queue::{Queue, merge::Merger, progress::Saver},
+    queue::{Queue, merge::Merger, progress::Saver, set::QueueSet},
     session_state::{LossReason, SessionState, Status},
     transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, Failed, Transport, connections::Api},
 };
@@ -340,6 +340,12 @@ impl Session {
     /// program needs [`Client::queue`] instead.
     pub fn queue(&self, name: impl Into<String>) -> Queue {
         Queue::new(SessionSource::Fixed(self.clone()), name.into())
+    }
+
+    /// Like [`Session::queue`], but to claim jobs from 1 to 100 queues at once. Repeated names are
+    /// dropped.
+    pub fn queue_set<N: Into<String>>(&self, names: impl IntoIterator<Item = N>) -> QueueSet {
+        QueueSet::new(SessionSource::Fixed(self.clone()), names)
     }
 
     /// Returns the key sequence with this name (1 to 1,024 bytes). Sends no request.

@@ -3,6 +3,7 @@
 mod claims;
 mod deletion;
 mod find;
+mod groups;
 mod matching;
 mod ordering;
 mod schedules;
@@ -16,8 +17,9 @@ use conclave_proto::v1::{
 
 pub use self::{
     find::{JobSearch, Redriven},
+    groups::{GroupLimits, GroupSearch, LargestGroups},
     matching::ChangeProgress,
-    ordering::BatchProgress,
+    ordering::{BatchProgress, SetQueuePolicyRequest},
     schedules::Rule,
 };
 use crate::{
@@ -175,11 +177,10 @@ impl QueueAdmin {
         settings: QueueSettings,
     ) -> Result<(), Error> {
         let request = v1::SetQueuePolicyRequest {
-            ordering: None,
-            unordered: None,
             queue: queue.to_owned(),
             policy: Some(policy),
             settings: Some(settings),
+            ..v1::SetQueuePolicyRequest::default()
         };
         let call = |line| {
             let request = request.clone();

@@ -21,8 +21,8 @@ use conclave_proto::v1::{
 use crate::{
     error::Error,
     queue::{
-        BoundQueue, Headers, NewJob, PutJob, add_trace, in_queues, merge, ms, outcome::ClaimEnd,
-        progress::Progress, trace::TraceContext,
+        BoundQueue, Headers, NewJob, PutJob, add_trace, group_snooze, in_queues, merge, ms,
+        outcome::ClaimEnd, progress::Progress, trace::TraceContext,
     },
     session::{Core, Session, claims::Tracked, renewals::Renewable as _},
     session_state::LossReason,
@@ -393,12 +393,23 @@ impl Claim {
         let snooze = JobSnooze {
             claim: Some(self.job.claim()),
             delay_ms: ms(delay),
+            group: false,
         };
-        self.give_back(Finish {
-            snoozes: vec![snooze],
-            ..Finish::default()
-        })
-        .await
+        self.give_back(snooze.into()).await
+    }
+
+    /// Gives the job back without using an attempt, and pauses its whole group for `delay`, which is
+    /// raised to one second or cut to 24 hours. The group's running jobs go on. An ordered job keeps
+    /// its place, and an unordered one goes behind the jobs that already wait.
+    ///
+    /// Only the job is snoozed, for the same time, if it has no group, if there is no space for the
+    /// pause, without write permission for the queue, and until all members run 0.1.7 or later.
+    ///
+    /// # Errors
+    /// As [`Claim::ack`]. A stale claim pauses nothing.
+    pub async fn snooze_group(self, delay: Duration) -> Result<(), Error> {
+        let snooze = group_snooze::new(self.job.claim(), delay);
+        self.give_back(snooze.into()).await
     }
 
     /// Resets the claim's deadline to `timeout` from now.
@@ -565,6 +576,15 @@ impl Finish {
         let given_up = self.releases.iter().copied().chain(nacks).chain(snoozes);
         let done = done.map(|claim| (claim, Reason::Done));
         done.chain(given_up.map(|claim| (claim, Reason::Ended)))
+    }
+}
+
+impl From<JobSnooze> for Finish {
+    fn from(snooze: JobSnooze) -> Finish {
+        Finish {
+            snoozes: vec![snooze],
+            ..Finish::default()
+        }
     }
 }
 

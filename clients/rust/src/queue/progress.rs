@@ -23,7 +23,7 @@ use tokio::time::sleep;
 
 use super::{JOBS_MAX, job::Finish};
 use crate::{
-    error::Error,
+    error::{Error, invalid},
     session::{Core, renewals::Renewable as _},
 };
 
@@ -202,13 +202,6 @@ pub(super) fn check(value: &str) -> Result<(), Error> {
         return Err(invalid("the progress is not valid JSON".to_owned()));
     }
     Ok(())
-}
-
-pub(crate) fn invalid(message: String) -> Error {
-    Error::InvalidArgument {
-        reason: "INVALID_ARGUMENT".to_owned(),
-        message,
-    }
 }
 
 fn warn_once(has_warned: &AtomicBool, text: &str) {

@@ -1,4 +1,4 @@
-//! A worker, which claims jobs from a queue and runs a handler for each.
+//! A worker, which claims jobs from its queues and runs a handler for each.
 
 mod handler;
 mod running;
@@ -20,14 +20,15 @@ use self::{
 use super::{add_trace, trace::TraceContext};
 use crate::{
     client::Client,
-    error::{Error, UPGRADE_UNFINISHED},
+    error::Error,
     outage::CLOSE_TIMEOUT,
     queue::{
-        BoundQueue, NewJob, Queue,
+        NewJob,
         job::{Claim, Job},
         outcome::ClaimEnd,
+        set::QueueSet,
     },
-    session::SessionOptions,
+    session::{Session, SessionOptions},
 };
 
 /// The backoff after the cluster rejects a take or put.
@@ -37,16 +38,11 @@ const GRACE: Duration = Duration::from_secs(5);
 /// How long a worker waits for the cluster after its stop timeout.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Transient rejections of a take, which need no change to the application or its permissions.
-const TRANSIENT_REASONS: [&str; 4] = [
-    "TOO_MANY_WAITS",
-    "TOO_MANY_JOBS",
-    "NO_SPACE",
-    UPGRADE_UNFINISHED,
-];
+const TRANSIENT_REASONS: [&str; 3] = ["TOO_MANY_WAITS", "TOO_MANY_JOBS", "NO_SPACE"];
 
-/// Claims jobs from a queue and runs a handler for each. Created by [`Queue::worker`] or
-/// [`Client::worker`]. It outlasts outages, unless its queue is from
-/// [`Session::queue`](crate::Session::queue).
+/// Claims jobs from a queue and runs a handler for each. Created by
+/// [`Queue::worker`](crate::Queue::worker) or [`Client::worker`], and for several queues by
+/// [`QueueSet::worker`]. It outlasts outages, unless its queues are from a [`Session`].
 ///
 /// A claim lasts as long as the session, unless the job is cancelled or its attempt times out. Then
 /// [`Job::cancelled`] resolves, and the handler is dropped after a [grace period](Worker::grace).
@@ -94,6 +90,7 @@ const TRANSIENT_REASONS: [&str; 4] = [
 /// ```
 #[must_use = "a worker claims no jobs until it is run"]
 pub struct Worker {
+    queues: QueueSet,
     source: Source,
     jobs: usize,
     grace: Duration,
@@ -104,12 +101,12 @@ pub struct Worker {
     has_left_jobs: bool,
 }
 
-/// Where a worker claims jobs.
+/// In which sessions a worker claims jobs.
 #[derive(Clone, Debug)]
 enum Source {
-    Queue(BoundQueue),
-    /// The queue in sessions that the worker opens.
-    OwnSessions(Client, Queue, SessionOptions),
+    Session(Session),
+    /// Those that the worker opens.
+    OwnSessions(Client, SessionOptions),
 }
 
 /// How far a worker is from returning.
@@ -133,6 +130,7 @@ pub struct Next {
 enum Verdict {
     Done(Bytes),
     Snoozed(Duration),
+    GroupSnoozed(Duration),
     Buried(String),
     /// A failure that is retried after this delay instead of the backoff.
     #[cfg(feature = "tasks")]
@@ -165,6 +163,15 @@ impl Next {
         }
     }
 
+    /// Gives the job back without using an attempt, and pauses its whole group for `delay`; see
+    /// [`Claim::snooze_group`].
+    pub fn snooze_group(delay: Duration) -> Next {
+        Next {
+            verdict: Verdict::GroupSnoozed(delay),
+            jobs: Vec::new(),
+        }
+    }
+
     /// Fails the job permanently: it is dead-lettered immediately with this error.
     pub fn bury(error: impl Into<String>) -> Next {
         Next {
@@ -189,7 +196,7 @@ impl Next {
             Verdict::Buried(error) => Some(error),
             #[cfg(feature = "tasks")]
             Verdict::Failed(error, _) => Some(error),
-            Verdict::Done(_) | Verdict::Snoozed(_) => None,
+            Verdict::Done(_) | Verdict::Snoozed(_) | Verdict::GroupSnoozed(_) => None,
         }
     }
 
@@ -223,20 +230,21 @@ impl From<Vec<NewJob>> for Next {
 }
 
 impl Worker {
-    pub(crate) fn new(queue: BoundQueue) -> Worker {
-        Worker::of(Source::Queue(queue))
+    pub(crate) fn in_session(session: Session, queues: QueueSet) -> Worker {
+        Worker::of(queues, Source::Session(session))
     }
 
     pub(crate) fn with_own_sessions(
         client: Client,
-        queue: Queue,
+        queues: QueueSet,
         options: SessionOptions,
     ) -> Worker {
-        Worker::of(Source::OwnSessions(client, queue, options))
+        Worker::of(queues, Source::OwnSessions(client, options))
     }
 
-    fn of(source: Source) -> Worker {
+    fn of(queues: QueueSet, source: Source) -> Worker {
         Worker {
+            queues,
             source,
             jobs: 1,
             grace: GRACE,
@@ -311,26 +319,25 @@ impl Worker {
     }
 
     async fn serve_sessions(&mut self, mut start: impl FnMut(Job) -> Handler) -> Result<(), Error> {
-        let (client, queue, options) = match self.source.clone() {
-            Source::Queue(queue) => return self.serve(&queue, &mut start).await,
-            Source::OwnSessions(client, queue, options) => (client, queue, options),
+        self.queues.check()?;
+        let (client, options) = match self.source.clone() {
+            Source::Session(session) => return self.serve(&session, &mut start).await,
+            Source::OwnSessions(client, options) => (client, options),
         };
+        let queue = self.queues.names().join(", ");
         loop {
             let session = tokio::select! {
                 biased;
                 _ = &mut self.stop => return Ok(()),
                 opened = client.session_when_available(options.clone()) => opened?,
             };
-            match self
-                .serve(&queue.bound_to(session.clone()), &mut start)
-                .await
-            {
+            match self.serve(&session, &mut start).await {
                 Err(error @ Error::SessionLost(_)) if self.is_stopped => {
-                    tracing::warn!(%error, queue = queue.name, "stopped; unreported jobs will run again");
+                    tracing::warn!(%error, queue, "stopped; unreported jobs will run again");
                     return Ok(());
                 }
                 Err(error @ Error::SessionLost(_)) => {
-                    tracing::warn!(%error, queue = queue.name, "continuing in a new session");
+                    tracing::warn!(%error, queue, "continuing in a new session");
                 }
                 // Their claims keep the session open, and the last one closes it.
                 served if self.has_left_jobs => return served,
@@ -345,9 +352,10 @@ impl Worker {
     /// Runs jobs in one session.
     async fn serve(
         &mut self,
-        queue: &BoundQueue,
+        session: &Session,
         start: &mut impl FnMut(Job) -> Handler,
     ) -> Result<(), Error> {
+        let queues = self.queues.in_session(session.clone());
         let mut running = Running::new(self.jobs);
         let mut taking = None;
         let (phase, phases) = watch::channel(Phase::Claiming);
@@ -355,7 +363,7 @@ impl Worker {
             if taking.is_none() && running.free() > 0 {
                 running.settle().await?;
                 let free = running.free();
-                taking = (free > 0).then(|| Box::pin(take(queue.clone(), free)));
+                taking = (free > 0).then(|| Box::pin(take(&queues, free)));
             }
             let claims = tokio::select! {
                 biased;
@@ -378,13 +386,13 @@ impl Worker {
             }
         };
         drop(taking);
-        self.wind_down(queue, running, phase, result).await
+        self.wind_down(&queues, running, phase, result).await
     }
 
     /// Lets the running jobs finish. `result` is the stop timeout, or the error that ended the takes.
     async fn wind_down(
         &mut self,
-        queue: &BoundQueue,
+        queues: &QueueSet,
         mut running: Running,
         phase: watch::Sender<Phase>,
         result: Result<Duration, Error>,
@@ -401,11 +409,11 @@ impl Worker {
         };
         tokio::select! {
             biased;
-            drained = drain(queue, &mut running) => return drained.and_then(|()| result.map(drop)),
+            drained = drain(queues, &mut running) => return drained.and_then(|()| result.map(drop)),
             () = stopping => {}
         }
         phase.send_replace(Phase::Overdue);
-        let released = timeout(RELEASE_TIMEOUT, drain(queue, &mut running)).await;
+        let released = timeout(RELEASE_TIMEOUT, drain(queues, &mut running)).await;
         self.has_left_jobs = !running.is_empty();
         released.unwrap_or(Ok(())).and_then(|()| result.map(drop))
     }
@@ -427,21 +435,21 @@ where
 }
 
 /// Waits until all jobs are reported.
-async fn drain(queue: &BoundQueue, running: &mut Running) -> Result<(), Error> {
+async fn drain(queues: &QueueSet, running: &mut Running) -> Result<(), Error> {
     while let Some(progress) = running.next().await {
         progress?;
     }
     // The process may exit now, which must not cost unstarted jobs an attempt.
-    queue.session.core().takes_withdrawn().await;
+    queues.withdrawn().await;
     Ok(())
 }
 
 /// Claims up to `free` jobs, retrying on transient errors.
-async fn take(queue: BoundQueue, free: usize) -> Result<Vec<Claim>, Error> {
+async fn take(queues: &QueueSet, free: usize) -> Result<Vec<Claim>, Error> {
     let max = u32::try_from(free).unwrap_or(u32::MAX);
     loop {
-        match queue.take(max).await {
-            Err(error) if is_transient(&error) => {
+        match queues.take().max(max).await {
+            Err(error) if is_transient(&error, queues) => {
                 tracing::warn!(%error, "failed to claim jobs; retrying");
                 sleep(PAUSE).await;
             }
@@ -450,8 +458,10 @@ async fn take(queue: BoundQueue, free: usize) -> Result<Vec<Claim>, Error> {
     }
 }
 
-fn is_transient(error: &Error) -> bool {
+fn is_transient(error: &Error, queues: &QueueSet) -> bool {
     match error {
+        // A worker for several queues could otherwise be idle for as long as an upgrade is put off.
+        error if error.is_upgrade_unfinished() => queues.names().len() == 1,
         Error::Server { reason, .. } => TRANSIENT_REASONS.contains(&&reason[..]),
         error => error.is_retryable() || matches!(error, Error::Cancelled),
     }
@@ -516,6 +526,7 @@ async fn report(claim: Claim, next: Next, phases: watch::Receiver<Phase>) -> Res
     match verdict {
         Verdict::Done(result) => complete(claim, result, jobs, phases).await,
         Verdict::Snoozed(delay) => unless_lost(claim.snooze(delay).await),
+        Verdict::GroupSnoozed(delay) => unless_lost(claim.snooze_group(delay).await),
         Verdict::Buried(error) => {
             let job = claim.number();
             let queue = claim.queue();
@@ -608,6 +619,7 @@ fn unless_lost(finished: Result<(), Error>) -> Result<(), Error> {
 impl fmt::Debug for Worker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Worker")
+            .field("queues", &self.queues.names())
             .field("source", &self.source)
             .field("jobs", &self.jobs)
             .finish_non_exhaustive()

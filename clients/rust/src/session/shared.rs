@@ -48,6 +48,13 @@ impl SessionSource {
         }
     }
 
+    /// Waits for the dropped takes of the session, if one is open.
+    pub(crate) async fn takes_withdrawn(&self) {
+        if let Some(session) = self.current() {
+            session.core().takes_withdrawn().await;
+        }
+    }
+
     pub(crate) fn namespace(&self) -> &Namespace {
         match self {
             SessionSource::Fixed(session) => &session.core().namespace,

@@ -3,8 +3,8 @@
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    error::Error,
-    queue::{job::Job, progress::invalid},
+    error::{Error, invalid},
+    queue::job::Job,
 };
 
 impl Job {

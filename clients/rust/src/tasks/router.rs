@@ -52,6 +52,7 @@ enum Kind {
     Failed(String),
     Permanent(String),
     Snoozed(Duration),
+    GroupSnoozed(Duration),
 }
 
 impl TaskError {
@@ -64,6 +65,12 @@ impl TaskError {
     pub fn snooze(delay: Duration) -> TaskError {
         TaskError(Kind::Snoozed(delay))
     }
+
+    /// Gives the job back without using an attempt, and pauses its whole group for `delay`; see
+    /// [`Claim::snooze_group`](crate::Claim::snooze_group).
+    pub fn snooze_group(delay: Duration) -> TaskError {
+        TaskError(Kind::GroupSnoozed(delay))
+    }
 }
 
 /// It cannot also be an [`Error`](error::Error), since every such type converts into it.
@@ -72,6 +79,7 @@ impl fmt::Display for TaskError {
         match &self.0 {
             Kind::Failed(error) | Kind::Permanent(error) => f.write_str(error),
             Kind::Snoozed(delay) => write!(f, "snoozed for {delay:?}"),
+            Kind::GroupSnoozed(delay) => write!(f, "snoozed with its group for {delay:?}"),
         }
     }
 }
@@ -161,6 +169,7 @@ fn next(task: &str, ended: Result<impl Serialize, TaskError>) -> Result<Next, St
         Err(TaskError(Kind::Failed(error))) => Err(error),
         Err(TaskError(Kind::Permanent(error))) => Ok(Next::bury(error)),
         Err(TaskError(Kind::Snoozed(delay))) => Ok(Next::snooze(delay)),
+        Err(TaskError(Kind::GroupSnoozed(delay))) => Ok(Next::snooze_group(delay)),
     }
 }
 

@@ -1,10 +1,10 @@
 //! Runs a queue's jobs now.
 //!
 //! A test cannot wait an hour for a reminder, or minutes for five backoffs. So whenever no job is
-//! ready, the one that is due next is rescheduled to the present. The server still decides which
-//! job may run, so priorities, groups and batches work as in production. So does the order of times,
-//! since the skipped time is counted: a job that always snoozes for an hour runs 24 times before one
-//! with a delay of a day.
+//! ready, the wait that ends next is cut short: a job is rescheduled to the present, or a paused group
+//! is resumed. The server still decides which job may run, so priorities, groups and batches work as
+//! in production. So does the order of times, since the skipped time is counted: a job that always
+//! snoozes for an hour runs 24 times before one with a delay of a day.
 
 use std::{collections::HashMap, fmt, time::Duration};
 
@@ -41,9 +41,9 @@ pub struct Drained {
 }
 
 /// Runs the queue's jobs one at a time, as [`Worker::run`](crate::Worker::run) would, but without
-/// waiting for delays, snoozes and backoffs. It includes jobs that are enqueued meanwhile, and
-/// returns when all that remain are dead, blocked, paused, or held back for two seconds by a
-/// limit. For tasks, pass `|job| router.handle(job)`.
+/// waiting for delays, snoozes, backoffs, and those pauses of groups that have an end. It includes
+/// jobs that are enqueued meanwhile, and returns when all that remain are dead, blocked, paused until
+/// a resume, or held back for two seconds by a limit. For tasks, pass `|job| router.handle(job)`.
 ///
 /// # Panics
 /// If jobs can still run after 1,000 attempts.
@@ -68,7 +68,7 @@ where
         );
         let number = claim.number();
         let attempt = claim.attempt();
-        clock.postponed_at.remove(&number);
+        clock.end_waits(&claim);
         run_one(claim, &work).await?;
         match admin
             .job(number)
@@ -105,10 +105,13 @@ async fn next_claim(
         if jobs.iter().any(|job| job.status() == JobStatus::Ready) {
             return Ok(queue.take().wait(READY_WAIT).await?.pop());
         }
-        let Some(number) = clock.skip_to_next(&jobs) else {
-            return Ok(None);
-        };
-        admin.reschedule(&[number], Duration::ZERO, false).await?;
+        match clock.skip_to_next(&jobs) {
+            Some(Wait::Job(number)) => {
+                admin.reschedule(&[number], Duration::ZERO, false).await?;
+            }
+            Some(Wait::Group(group)) => admin.resume_group(name, &group).await?,
+            None => return Ok(None),
+        }
     }
 }
 
@@ -123,28 +126,50 @@ async fn all_jobs(admin: &QueueAdmin, queue: &str) -> Result<Vec<JobInfo>, Error
     }
 }
 
+/// What a drain can cut short.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Wait {
+    /// The delay or backoff of the job with this number.
+    Job(u64),
+    /// The pause of this group, which has an end.
+    Group(String),
+}
+
+impl Wait {
+    /// What a job waits for, and for how many more milliseconds.
+    fn all_of(job: &JobInfo) -> impl Iterator<Item = (Wait, u64)> {
+        let is_postponed = matches!(job.status(), JobStatus::Delayed | JobStatus::Retrying);
+        let delay = is_postponed.then(|| (Wait::Job(job.number), job.left_ms()));
+        let paused = job.group_info.as_ref().filter(|group| group.paused);
+        let pause =
+            paused.and_then(|group| Some((Wait::Group(group.name.clone()), group.left_ms?)));
+        delay.into_iter().chain(pause)
+    }
+}
+
 /// The time that a drain has skipped.
 #[derive(Default)]
 struct Clock {
     skipped_ms: u64,
-    /// For each waiting job's number, `skipped_ms` when its wait began.
-    postponed_at: HashMap<u64, u64>,
+    /// For each wait, `skipped_ms` when it began.
+    began_at: HashMap<Wait, u64>,
 }
 
 impl Clock {
-    /// Returns the number of the postponed job that is due next.
-    fn skip_to_next(&mut self, jobs: &[JobInfo]) -> Option<u64> {
-        let is_postponed =
-            |job: &&JobInfo| matches!(job.status(), JobStatus::Delayed | JobStatus::Retrying);
-        let due = jobs.iter().filter(is_postponed).map(|job| {
-            let since = self
-                .postponed_at
-                .entry(job.number)
-                .or_insert(self.skipped_ms);
-            (since.saturating_add(job.left_ms()), job.number)
+    /// Notes that the waits of a job are over, since it runs.
+    fn end_waits(&mut self, job: &Job) {
+        self.began_at.remove(&Wait::Job(job.number()));
+        self.began_at.remove(&Wait::Group(job.group().to_owned()));
+    }
+
+    /// Returns the wait that ends next.
+    fn skip_to_next(&mut self, jobs: &[JobInfo]) -> Option<Wait> {
+        let due = jobs.iter().flat_map(Wait::all_of).map(|(wait, left_ms)| {
+            let since = self.began_at.entry(wait.clone()).or_insert(self.skipped_ms);
+            (since.saturating_add(left_ms), wait)
         });
-        let (due_ms, number) = due.min()?;
+        let (due_ms, wait) = due.min()?;
         self.skipped_ms = self.skipped_ms.max(due_ms);
-        Some(number)
+        Some(wait)
     }
 }

@@ -12,6 +12,7 @@ use super::QueueAdmin;
 use crate::{
     error::Error,
     queue::{
+        group_snooze,
         job::{job_result, lost, shortened},
         ms, progress,
     },
@@ -91,12 +92,41 @@ impl QueueAdmin {
         let snooze = JobSnooze {
             claim: Some(JobClaim { number, token }),
             delay_ms: ms(delay),
+            group: false,
         };
         let request = v1::FinishJobsRequest {
             snoozes: vec![snooze],
             ..v1::FinishJobsRequest::default()
         };
         self.finish(request).await
+    }
+
+    /// Gives the job back and pauses its whole group; see
+    /// [`Claim::snooze_group`](crate::Claim::snooze_group). Without a session, any snooze needs write
+    /// permission.
+    ///
+    /// # Errors
+    /// As [`QueueAdmin::ack`].
+    pub async fn snooze_group(
+        &self,
+        number: u64,
+        token: u64,
+        delay: Duration,
+    ) -> Result<(), Error> {
+        let mut request = v1::FinishJobsRequest {
+            snoozes: vec![group_snooze::new(JobClaim { number, token }, delay)],
+            ..v1::FinishJobsRequest::default()
+        };
+        let transport = self.transport()?;
+        let call = || Renamed(Some(group_snooze::METHOD), request.clone());
+        let attempt = |limit| transport.call(limit, call());
+        match transport.retry_until_applied(CALL_TIMEOUT, attempt).await {
+            Err(error) if error.is_upgrade_unfinished() => {
+                group_snooze::fall_back(&mut request.snoozes, &error);
+                self.finish(request).await
+            }
+            finished => lost(&finished?),
+        }
     }
 
     /// Fails the job permanently: it is dead-lettered immediately.

@@ -21,6 +21,41 @@ impl_with_header! {
     Native, v1: ShowBatchResponse,
 }
 
+/// The options of a queue that 0.1.6 had. [`QueueOptions`](crate::QueueOptions) has all of them, and
+/// [`QueueAdmin::set_options`] takes either.
+// Released programs name all fields in a literal, so this cannot be the generated message, which grows.
+#[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
+pub struct SetQueuePolicyRequest {
+    /// The name of the queue.
+    #[prost(string, tag = "1")]
+    pub queue: String,
+    /// In this and the following fields, what is absent is unchanged.
+    #[prost(message, optional, tag = "2")]
+    pub policy: Option<QueuePolicy>,
+    /// As in [`QueueAdmin::configure`].
+    #[prost(message, optional, tag = "3")]
+    pub settings: Option<QueueSettings>,
+    /// As in [`QueueAdmin::set_ordering`].
+    #[prost(message, optional, tag = "4")]
+    pub ordering: Option<QueueOrdering>,
+    /// Whether the jobs of a group may start in any order.
+    #[prost(bool, optional, tag = "5")]
+    pub unordered: Option<bool>,
+}
+
+impl From<SetQueuePolicyRequest> for v1::SetQueuePolicyRequest {
+    fn from(change: SetQueuePolicyRequest) -> v1::SetQueuePolicyRequest {
+        v1::SetQueuePolicyRequest {
+            queue: change.queue,
+            policy: change.policy,
+            settings: change.settings,
+            ordering: change.ordering,
+            unordered: change.unordered,
+            ..v1::SetQueuePolicyRequest::default()
+        }
+    }
+}
+
 /// The progress of a batch. Returned by [`QueueAdmin::batch`].
 ///
 /// A batch exists only while it has unfinished jobs. Afterwards, its jobs are not counted.
@@ -87,7 +122,7 @@ impl QueueAdmin {
             policy: Some(policy),
             settings: Some(settings),
             ordering: Some(ordering),
-            unordered: None,
+            ..v1::SetQueuePolicyRequest::default()
         };
         self.set_options(change).await
     }
@@ -96,10 +131,13 @@ impl QueueAdmin {
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
-    /// // A job that awaits a retry does not block its group.
-    /// let change = conclave_client::SetQueuePolicyRequest {
+    /// use conclave_client::{GroupRate, QueueOptions};
+    ///
+    /// // A job that awaits a retry does not block its group, and each group starts five jobs a second.
+    /// let change = QueueOptions {
     ///     queue: "mail".to_owned(),
     ///     unordered: Some(true),
+    ///     group_rate: Some(GroupRate { rate_max: Some(5), ..Default::default() }),
     ///     ..Default::default()
     /// };
     /// client.queues().set_options(change).await?;
@@ -107,9 +145,18 @@ impl QueueAdmin {
     /// ```
     ///
     /// # Errors
-    /// As [`QueueAdmin::set_ordering`].
-    pub async fn set_options(&self, change: v1::SetQueuePolicyRequest) -> Result<(), Error> {
-        let method = change.unordered().then_some("Queue/SetPolicy@7");
+    /// As [`QueueAdmin::set_ordering`]. With a group rate, also [`Error::QueueFull`] if there is no
+    /// space to track the groups, and the reason `UPGRADE_UNFINISHED` until all members run 0.1.7 or
+    /// later.
+    pub async fn set_options(
+        &self,
+        change: impl Into<v1::SetQueuePolicyRequest>,
+    ) -> Result<(), Error> {
+        let change = change.into();
+        let method = match change.group_rate {
+            Some(_) => Some("Queue/SetPolicy@10"),
+            None => change.unordered().then_some("Queue/SetPolicy@7"),
+        };
         let request = || Renamed(method, change.clone());
         let set = self.transport()?.retry_call(CALL_TIMEOUT, request).await;
         set.map(drop)
