@@ -3,6 +3,7 @@
 pub(crate) mod args;
 mod batch;
 mod find;
+mod groups;
 mod help;
 mod inspect;
 mod lines;
@@ -30,7 +31,7 @@ use crate::common::{
     output::{self, Format},
 };
 
-use self::args::{ClaimArgs, ProgressArgs, QueueArgs, QueueCommand, TakeArgs};
+use self::args::{ClaimArgs, ProgressArgs, QueueArgs, QueueCommand, SnoozeArgs, TakeArgs};
 
 /// Maximum wait for a single call.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -58,10 +59,7 @@ pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> 
                 None => queues.ack(number, token).await?,
             }
         }
-        QueueCommand::Snooze(args) => {
-            let ClaimArgs { number, token } = args.claim;
-            queues.snooze(number, token, args.delay).await?;
-        }
+        QueueCommand::Snooze(args) => snooze(&queues, args).await?,
         QueueCommand::Nack(args) => {
             let ClaimArgs { number, token } = args.claim;
             if args.dead {
@@ -78,6 +76,7 @@ pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> 
         QueueCommand::List => inspect::list(&queues, format).await?,
         QueueCommand::Schedules => render::schedules(&queues.schedules().await?, format)?,
         QueueCommand::Stats(args) => inspect::stats(&queues, &args.queue, format).await?,
+        QueueCommand::Groups(args) => groups::list(&queues, args, format).await?,
         QueueCommand::Peek(args) => inspect::peek(&queues, args, format).await?,
         QueueCommand::Show(args) => inspect::job(&queues, args.number, format).await?,
         QueueCommand::Batch(args) => batch::run(&queues, &args.name, format).await?,
@@ -100,6 +99,16 @@ async fn traced<T>(work: impl Future<Output = T>) -> T {
 fn unknown(queue: &str) -> String {
     let queue = output::plain(queue);
     format!("queue `{queue}` not found: it has no jobs, settings or workers")
+}
+
+async fn snooze(queues: &QueueAdmin, args: SnoozeArgs) -> Result<(), Failure> {
+    let ClaimArgs { number, token } = args.claim;
+    if !args.group {
+        return Ok(queues.snooze(number, token, args.delay).await?);
+    }
+    queues.snooze_group(number, token, args.delay).await?;
+    surprises::snoozed_alone(queues, number).await;
+    Ok(())
 }
 
 /// Only warns if the cluster cannot save the value, since the job can do without.

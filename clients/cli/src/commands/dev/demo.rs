@@ -1,5 +1,6 @@
 //! `conclave dev --demo`: programs that use the cluster, so that the console has something to show.
-//! Some are in trouble on purpose: a deadlock, a queue without a worker, and jobs that keep failing.
+//! Some are in trouble on purpose: a deadlock, a queue without a worker, jobs that keep failing, and a
+//! customer whose webhooks are paused.
 
 use std::{
     convert::Infallible,
@@ -8,8 +9,8 @@ use std::{
 };
 
 use conclave_client::{
-    Client, Delete, Error, Job, KeyRange, LockRequest, NewInstance, NewJob, Next, Put,
-    QueueSettings, Rule, Session, SessionOptions,
+    Client, Delete, Error, GroupLimits, GroupRate, Job, KeyRange, LockRequest, NewInstance, NewJob,
+    Next, Put, QueueOptions, QueueSettings, Rule, Session, SessionOptions,
 };
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::sleep};
@@ -20,6 +21,7 @@ const DEADLOCK_PAUSE: Duration = Duration::from_secs(30);
 /// An export takes a hundred steps, and so about half a minute.
 const EXPORT_ROWS: u64 = 50_000;
 const EXPORT_STEP_ROWS: u64 = 500;
+const CUSTOMERS: [&str; 3] = ["acme", "globex", "initech"];
 
 /// What a program does in its session.
 #[derive(Clone, Copy)]
@@ -29,18 +31,20 @@ enum Role {
     Resizer,
     Accountant,
     Exporter,
+    Notifier,
     Deployer,
     Trainer,
     Scheduler,
     Transfer,
 }
 
-const PROGRAMS: [(&str, Role, usize); 9] = [
+const PROGRAMS: [(&str, Role, usize); 10] = [
     ("shop", Role::Shop, 3),
     ("mailer", Role::Mailer, 2),
     ("resizer", Role::Resizer, 1),
     ("accountant", Role::Accountant, 1),
     ("exporter", Role::Exporter, 2),
+    ("notifier", Role::Notifier, 1),
     ("deployer", Role::Deployer, 3),
     ("trainer", Role::Trainer, 3),
     ("scheduler", Role::Scheduler, 3),
@@ -186,6 +190,7 @@ async fn keep_running(client: Client, name: String, role: Role, n: usize) -> Inf
                         .run(export)
                         .await
                 }
+                Role::Notifier => notify(&client, &session).await,
                 Role::Deployer => hold(|| session.lock("deploy")).await,
                 Role::Trainer => hold(|| session.lock("gpus").limit(4).permits(2)).await,
                 Role::Scheduler => lead(&session, n).await,
@@ -239,7 +244,7 @@ async fn resize(job: Job) -> Result<(), &'static str> {
 /// The key limits each customer to one unfinished export.
 async fn request_exports(session: &Session) -> Result<(), Error> {
     loop {
-        for customer in ["acme", "globex", "initech"] {
+        for customer in CUSTOMERS {
             let body = format!(r#"{{"task":"export_orders","args":{{"customer":"{customer}"}}}}"#);
             let job = NewJob::new(body)
                 .group(customer)
@@ -271,6 +276,49 @@ async fn export(job: Job) -> Result<Next, String> {
     Ok(Next::result(
         json!({"file": file, "rows": done}).to_string(),
     ))
+}
+
+/// Sends webhooks, with a rate for each customer.
+async fn notify(client: &Client, session: &Session) -> Result<(), Error> {
+    let queues = client.queues();
+    let rate = GroupRate {
+        rate_max: Some(2),
+        ..GroupRate::default()
+    };
+    let options = QueueOptions {
+        queue: "webhooks".to_owned(),
+        group_rate: Some(rate),
+        ..QueueOptions::default()
+    };
+    queues.set_options(options).await?;
+    let larger = GroupLimits::default().rate(10, Duration::from_secs(1));
+    queues.limit_group("webhooks", "globex", larger).await?;
+    let worker = session.queue("webhooks").worker().concurrency(3);
+    tokio::select! {
+        ended = worker.run(deliver) => ended,
+        ended = announce_orders(session) => ended,
+    }
+}
+
+async fn announce_orders(session: &Session) -> Result<(), Error> {
+    for event in 0_u64.. {
+        let body = format!(r#"{{"event": "order.paid", "id": {event}}}"#);
+        let jobs = CUSTOMERS.map(|customer| NewJob::new(body.clone()).group(customer));
+        session.queue("webhooks").put_all(jobs).await?;
+        pause(2_000).await;
+    }
+    Ok(())
+}
+
+/// One customer's server answers each twentieth webhook with "429, Retry-After: 20".
+async fn deliver(job: Job) -> Result<Next, serde_json::Error> {
+    pause(200).await;
+    let event: Value = serde_json::from_slice(job.body())?;
+    let is_rejected = event["id"].as_u64().is_some_and(|id| id % 20 == 0) && job.snoozes() == 0;
+    if job.group() == "acme" && is_rejected {
+        return Ok(Next::snooze_group(Duration::from_secs(20)));
+    }
+    Ok(Next::default())
 }
 
 async fn hold(request: impl Fn() -> LockRequest) -> Result<(), Error> {

@@ -46,7 +46,7 @@ pub(crate) enum QueueCommand {
     #[command(after_help = help::CLAIM)]
     Nack(NackArgs),
     /// Requeue a job to run later, without using an attempt.
-    #[command(after_help = help::CLAIM)]
+    #[command(after_help = help::SNOOZE)]
     Snooze(SnoozeArgs),
     /// Wait until jobs are finished, and print their results.
     #[command(after_help = help::WAIT)]
@@ -59,6 +59,9 @@ pub(crate) enum QueueCommand {
     Progress(ProgressArgs),
     /// Show a queue's settings and statistics.
     Stats(OneQueue),
+    /// List a queue's groups, largest backlog first, and why they wait.
+    #[command(after_help = help::GROUPS)]
+    Groups(GroupsArgs),
     /// Show the next jobs and those awaiting retry.
     Peek(PeekArgs),
     /// Show one job, and why it does not run.
@@ -87,10 +90,14 @@ pub(crate) enum QueueCommand {
     Unschedule(OneSchedule),
     /// Delete unfinished or dead jobs, and stop those that are running.
     Cancel(SomeJobs),
-    /// Pause job delivery for a queue.
-    Pause(OneQueue),
-    /// Resume job delivery for a queue.
-    Resume(OneQueue),
+    /// Pause job delivery for a queue, or for one of its groups.
+    #[command(after_help = help::PAUSE)]
+    Pause(PauseArgs),
+    /// Resume job delivery for a queue, or for one of its groups.
+    Resume(QueueOrGroup),
+    /// Give one group a rate or a concurrency of its own.
+    #[command(after_help = help::LIMIT)]
+    Limit(LimitArgs),
     /// Create a queue or update its settings.
     #[command(after_help = help::CREATE)]
     Create(CreateArgs),
@@ -214,9 +221,13 @@ pub(crate) struct WaitArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct WorkArgs {
-    #[command(flatten)]
-    pub(crate) queue: OneQueue,
-    /// Number of concurrent commands.
+    /// The queues, up to 100. Those that have ready jobs take turns.
+    #[arg(required = true, value_name = "QUEUE", value_parser = flags::text)]
+    pub(crate) queues: Vec<String>,
+    /// Take from a later queue only what the earlier ones cannot supply.
+    #[arg(long)]
+    pub(crate) in_order: bool,
+    /// Number of concurrent commands, for all queues together.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     pub(crate) jobs: u16,
     /// Enqueue the command's output in this queue.
@@ -281,6 +292,9 @@ pub(crate) struct SnoozeArgs {
     /// Delay before the job runs again.
     #[arg(value_parser = duration::parse)]
     pub(crate) delay: Duration,
+    /// Pause the job's whole group for this time, which is raised to 1s or cut to 24h.
+    #[arg(long)]
+    pub(crate) group: bool,
 }
 
 #[derive(Debug, Args)]
@@ -448,12 +462,73 @@ pub(crate) struct CreateArgs {
     /// Maximum concurrent jobs per group; by default 1.
     #[arg(long, value_name = "N")]
     pub(crate) group_concurrency: Option<u32>,
+    /// Rate limit on the job starts of each group, written like --rate; by default unlimited.
+    #[arg(long, value_name = "N/TIME", value_parser = rate)]
+    pub(crate) group_rate: Option<(u32, Duration)>,
+    /// Burst size for --group-rate, with the same default as --burst.
+    #[arg(long, value_name = "N")]
+    pub(crate) group_burst: Option<u32>,
     /// Within a priority, groups take turns, so one group's backlog does not delay the others.
     #[arg(long, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = flags::switch, value_name = "BOOL")]
     pub(crate) fair: Option<bool>,
     /// A group's jobs start in any order, so one that is delayed or awaits a retry blocks no other.
     #[arg(long, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = flags::switch, value_name = "BOOL")]
     pub(crate) unordered: Option<bool>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct QueueOrGroup {
+    #[command(flatten)]
+    pub(crate) queue: OneQueue,
+    /// Only this group. Its pause and that of the queue are independent.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    pub(crate) group: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PauseArgs {
+    #[command(flatten)]
+    pub(crate) target: QueueOrGroup,
+    /// End the group's pause after this time; by default it lasts until a resume.
+    #[arg(long = "for", value_name = "TIME", requires = "group", value_parser = duration::parse)]
+    pub(crate) duration: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("limits").required(true).multiple(true).args(["rate", "burst", "concurrency"]))]
+pub(crate) struct LimitArgs {
+    #[command(flatten)]
+    pub(crate) queue: OneQueue,
+    /// The group, which need not have jobs.
+    #[arg(value_parser = group)]
+    pub(crate) group: String,
+    /// Rate limit on its job starts, in place of the queue's --group-rate: `50/s`, `5/m`, `1/10s`.
+    #[arg(long, value_name = "N/TIME", value_parser = rate)]
+    pub(crate) rate: Option<(u32, Duration)>,
+    /// Burst size for the group's own rate; by default one, plus 10 ms worth of jobs at 10/s and above.
+    #[arg(long, value_name = "N")]
+    pub(crate) burst: Option<u32>,
+    /// Maximum concurrent jobs, in place of the queue's --group-concurrency.
+    #[arg(long, value_name = "N")]
+    pub(crate) concurrency: Option<u32>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct GroupsArgs {
+    #[command(flatten)]
+    pub(crate) queue: OneQueue,
+    /// Only this group.
+    #[arg(value_parser = group)]
+    pub(crate) group: Option<String>,
+    /// Only paused groups.
+    #[arg(long)]
+    pub(crate) paused: bool,
+    /// Number of groups, up to 1,000.
+    #[arg(long, default_value_t = 50, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub(crate) limit: u32,
+    /// List all groups, by name.
+    #[arg(long, conflicts_with = "limit")]
+    pub(crate) all: bool,
 }
 
 #[derive(Debug, Args)]
@@ -470,6 +545,15 @@ pub(super) fn header(text: &str) -> Result<(String, String), String> {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("expected NAME=VALUE".to_owned()),
     }
+}
+
+/// Parses a group that is given as a positional argument.
+fn group(word: &str) -> Result<String, &'static str> {
+    let Ok(name) = flags::text(word);
+    if name.is_empty() {
+        return Err("the name of a group cannot be empty");
+    }
+    Ok(name)
 }
 
 fn percent(text: &str) -> Result<u32, String> {

@@ -6,8 +6,9 @@ The last column shows a queue's problems:
   full           the queue accepts no more jobs
   no workers     jobs are ready, but no worker is taking them
   concurrency limit, rate limit
-                 jobs are ready, but held back by a limit set with `conclave queue create`
-  groups wait    workers are idle because all jobs are blocked by others in their groups
+                 jobs are ready, but held back by a limit of the queue or the rates of their groups
+  groups wait    workers are idle because all jobs are blocked in their groups
+  groups paused  some groups start no jobs; `conclave queue groups QUEUE --paused` lists them
   groups halted  dead jobs block their groups until they are redriven or cancelled
   jobs held      some jobs wait for a batch; see `conclave queue batch`
   suspects wait  some ready jobs have lost workers, so each worker runs only a few of them at once
@@ -15,7 +16,8 @@ The last column shows a queue's problems:
   dead jobs      some jobs have failed too often; see `conclave queue dead`
 
 WAITING counts workers that wait for a job. OLDEST is the time since the oldest ready job was
-enqueued. BLOCKED counts jobs that are due, but wait for others in their groups or for a batch.
+enqueued. BLOCKED counts jobs that are due, but wait for others in their groups, for a paused group
+or for a batch.
 
 Notes on stderr name the dead jobs that halt groups and the batches that hold jobs, as do
 `halted_by` and `held_for` in JSON. They cover up to 1,000 of a queue's oldest jobs, or of its
@@ -61,7 +63,7 @@ Exit codes:
 
 pub(super) const WORK: &str = "\
 The command receives the job's body on stdin, and these environment variables:
-  CONCLAVE_QUEUE        the queue name
+  CONCLAVE_QUEUE        the job's queue
   CONCLAVE_JOB          the job number
   CONCLAVE_JOB_TOKEN    the fencing token, which increases with each attempt
   CONCLAVE_JOB_ATTEMPT  1 for the first attempt, 2 for the second
@@ -86,6 +88,12 @@ full, the job waits for space. You need read and write permission for that queue
 no group and joins no batch, unless you add --inherit, which needs write permission for the batch.
 The batch then finishes only after the new job.
 
+Several queues need write permission for each, and all members to run 0.1.7 or later. Priorities
+count only within a queue. With --in-order, the later queues can starve.
+
+--drain waits for jobs that a rate holds back. It leaves delayed jobs and paused groups, and reports
+what each queue has left.
+
 The command keeps its job for as long as the session is alive. Its entire process group is killed
 if the session is lost or `conclave` itself is killed. If the job is cancelled or exceeds its
 --attempt-timeout, the group receives SIGTERM, then SIGKILL after --grace. On SIGINT or SIGTERM,
@@ -96,6 +104,8 @@ Examples:
   conclave queue work thumbnails -- sh -c 'convert \"$(cat)\" -resize 200 ...'
   conclave queue work fetch --jobs 8 --then parse -- xargs curl -sSf
   conclave queue work nightly --drain -- ./report.sh    exit when no job is ready
+  conclave queue work mail reports exports --jobs 8 -- ./run.sh
+  conclave queue work urgent bulk --in-order -- ./run.sh
 
 Exit codes:
   0 stopped, or queue drained   1 a job failed (only with --drain)   75 session lost
@@ -115,6 +125,57 @@ pub(super) const CLAIM: &str = "\
 Exit codes:
   75 stale claim: job completed, deleted or reassigned
   64 usage   69 cluster unreachable   1 any other failure";
+
+pub(super) const SNOOZE: &str = "\
+With --group, an ordered job keeps its place, and an unordered one goes behind the jobs that already
+wait. Only the job is snoozed, with a warning, if it has no group, if there is no space for the
+pause, or until all members run 0.1.7 or later.
+
+Example, after a tenant's server has answered 429 with Retry-After: 60:
+  conclave queue snooze \"$number\" \"$token\" 60s --group
+
+Exit codes:
+  75 stale claim: job completed, deleted or reassigned
+  64 usage   69 cluster unreachable   1 any other failure";
+
+pub(super) const PAUSE: &str = "\
+A paused queue or group starts no job, but accepts puts, and its running jobs go on. A group need
+not have jobs. Only `conclave queue resume QUEUE --group GROUP` shortens its pause. Pausing a group
+needs all members to run 0.1.7 or later.
+
+Examples:
+  conclave queue pause hooks
+  conclave queue pause hooks --group acme --for 1h
+
+A command under `conclave queue work --snooze 1s` that is told to retry after a minute:
+  conclave queue pause \"$CONCLAVE_QUEUE\" --group \"$CONCLAVE_JOB_GROUP\" --for 60s
+  exit 75";
+
+pub(super) const LIMIT: &str = "\
+The limits apply at once, also to jobs that already wait, and running jobs go on. Omitted limits are
+unchanged. They stay until they are set to 0 or the queue is deleted. This needs all members to run
+0.1.7 or later.
+
+Examples:
+  conclave queue create hooks --group-rate 5/s --group-concurrency 4    for each tenant
+  conclave queue limit hooks bolt --rate 50/s --concurrency 16          a larger plan
+  conclave queue limit hooks bolt --rate 0 --concurrency 0              like the others again";
+
+pub(super) const GROUPS: &str = "\
+Lists the groups that have jobs, a pause or limits of their own. WAITING counts the jobs that are
+neither claimed nor dead. NEXT AGE is the time since the group's next job was enqueued. LIMITS are
+the rate and the concurrency from `conclave queue limit`. The last column says why a group waits:
+  paused         until the time has passed, or `conclave queue resume QUEUE --group GROUP`
+  rate limit     its next job waits only for the group's rate
+  halted         until the dead job is redriven or cancelled
+
+The groups are read in steps, so a long list is not a snapshot. This needs a server of 0.1.7 or
+later.
+
+Examples:
+  conclave queue groups hooks                   whose backlog is it?
+  conclave queue groups hooks acme
+  conclave queue groups hooks --paused --all";
 
 pub(super) const PROGRESS: &str = "\
 The value is written at once, and does not extend the claim. `conclave queue show` prints it, and
@@ -194,8 +255,12 @@ Examples:
   conclave queue create ledger --halt-on-dead                   nothing overtakes a dead job
   conclave queue create exports --fair --group-concurrency 4    tenants share the workers
   conclave queue create exports --unordered                     and a retry blocks no other job
+  conclave queue create hooks --fair --group-rate 5/s           a rate for each tenant
 
 Groups are set with `conclave queue put --group`. --halt-on-dead, --unordered and
 --group-concurrency apply to jobs enqueued from now on. --halt-on-dead excludes --unordered,
 --waiting-max, --dead-max and a --group-concurrency above 1. To turn a switch off, give it a value,
-as in --fair=false.";
+as in --fair=false.
+
+--group-rate also applies to jobs that already wait, but not to those without a group. It needs all
+members to run 0.1.7 or later. `conclave queue limit` gives one group limits of its own.";

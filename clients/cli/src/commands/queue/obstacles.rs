@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use conclave_client::{BatchProgress, Error, JobInfo, JobStatus, QueueAdmin, QueueInfo};
 
-use super::render::count;
+use super::{groups, render::count};
 use crate::common::output;
 
 /// Maximum jobs or batches named in one note.
@@ -95,6 +95,7 @@ impl Obstacles {
     /// Prints a note on stderr for each kind of obstacle.
     pub(super) fn report(&self, queue: &QueueInfo) {
         report_halts(&queue.name, &self.halted_by);
+        report_pauses(queue);
         if let Some(first) = self.held_for.first() {
             let name = &queue.name;
             let jobs = count(queue.held);
@@ -128,8 +129,27 @@ pub(super) fn report_halts(queue: &str, dead: &[u64]) {
     output::report_line(&output::plain(&format!("`{queue}` has {note}")));
 }
 
+/// Prints a note on stderr if any groups are paused.
+pub(super) fn report_pauses(queue: &QueueInfo) {
+    let groups = match queue.paused_groups {
+        0 => return,
+        1 => "a paused group".to_owned(),
+        groups => format!("{groups} paused groups"),
+    };
+    let name = &queue.name;
+    let word = shell_word(name);
+    let note = format!("`{name}` has {groups}; see `conclave queue groups {word} --paused`");
+    output::report_line(&output::plain(&note));
+}
+
 /// Why a job does not run, or what else its status leaves out.
 pub(super) fn of_job(job: &JobInfo) -> Option<String> {
+    let of_group = job.group_info.as_ref().map(groups::show::obstacle);
+    let reasons = of_job_itself(job).into_iter().chain(of_group);
+    reasons.reduce(|first, second| format!("{first}, {second}"))
+}
+
+fn of_job_itself(job: &JobInfo) -> Option<String> {
     if job.halted_by != 0 && job.status() == JobStatus::Dead {
         Some("halts its group".to_owned())
     } else if job.halted_by != 0 {
@@ -149,10 +169,10 @@ pub(super) fn of_job(job: &JobInfo) -> Option<String> {
     }
 }
 
-/// What to do about a job that is halted or held; otherwise empty.
+/// What to do about a job that is halted, held or paused without an end; otherwise empty.
 pub(super) fn advice(queue: &str, job: &JobInfo, stuck: Option<&Stuck>) -> String {
     match (job.halted_by, job.held_for.first()) {
-        (0, None) => String::new(),
+        (0, None) => unpause(queue, job).unwrap_or_default(),
         (0, Some(batch)) => unhold(batch, stuck),
         (dead, _) => revive(queue, dead),
     }
@@ -164,6 +184,22 @@ fn revive(queue: &str, dead: u64) -> String {
         "retry with `conclave queue redrive {queue} {dead}`, or skip with \
          `conclave queue cancel {dead}`"
     )
+}
+
+fn unpause(queue: &str, job: &JobInfo) -> Option<String> {
+    let group = job.group_info.as_ref();
+    let group = group.filter(|group| group.paused && group.left_ms.is_none())?;
+    let queue = shell_word(queue);
+    // After a space, a name that begins with a dash would be taken for a flag.
+    let separator = if group.name.starts_with('-') {
+        '='
+    } else {
+        ' '
+    };
+    let group = shell_word(&group.name);
+    Some(format!(
+        "resume with `conclave queue resume {queue} --group{separator}{group}`"
+    ))
 }
 
 fn unhold(batch: &str, stuck: Option<&Stuck>) -> String {

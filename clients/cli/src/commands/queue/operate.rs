@@ -7,13 +7,17 @@ use std::{
 };
 
 use conclave_client::{
-    JobStatus, NewJob, PutJob, QueueAdmin, QueueOrdering, QueuePolicy, QueueSettings, Rule,
-    SetQueuePolicyRequest,
+    JobStatus, NewJob, PutJob, QueueAdmin, QueueInfo, QueueOptions, QueueOrdering, QueuePolicy,
+    QueueSettings, Rule,
 };
 use serde_json::json;
 
 use super::{
-    args::{CreateArgs, PurgeArgs, QueueCommand, RedriveArgs, RescheduleArgs, ScheduleArgs},
+    args::{
+        CreateArgs, PauseArgs, PurgeArgs, QueueCommand, QueueOrGroup, RedriveArgs, RescheduleArgs,
+        ScheduleArgs,
+    },
+    groups, obstacles,
     put::with_options,
     render, surprises, unknown,
 };
@@ -38,8 +42,9 @@ pub(super) async fn run(
             let done = queues.cancel(&args.numbers).await?;
             return changed(&args.numbers, &done, "cancelled", format);
         }
-        QueueCommand::Pause(args) => pause(queues, &args.queue, true).await?,
-        QueueCommand::Resume(args) => pause(queues, &args.queue, false).await?,
+        QueueCommand::Pause(args) => pause(queues, args).await?,
+        QueueCommand::Resume(args) => resume(queues, args).await?,
+        QueueCommand::Limit(args) => groups::limit(queues, args).await?,
         QueueCommand::Create(args) => create(queues, args).await?,
         QueueCommand::Purge(args) => purge(queues, args, format).await?,
         QueueCommand::Delete(args) => {
@@ -201,11 +206,35 @@ fn changed(requested: &[u64], done: &[u64], how: &str, format: Format) -> Result
     Err(Failure::new(GENERAL, text))
 }
 
-async fn pause(queues: &QueueAdmin, queue: &str, is_paused: bool) -> Result<(), Failure> {
-    if queues.queue(queue).await?.is_none() {
+/// Fails for an unknown queue. A change would create it, and so hide a mistyped name.
+pub(super) async fn existing(queues: &QueueAdmin, queue: &str) -> Result<QueueInfo, Failure> {
+    queues.queue(queue).await?.ok_or_else(|| {
         let text = format!("{}; create it with `conclave queue create`", unknown(queue));
-        return Err(Failure::new(GENERAL, text));
+        Failure::new(GENERAL, text)
+    })
+}
+
+async fn pause(queues: &QueueAdmin, args: PauseArgs) -> Result<(), Failure> {
+    let queue = &args.target.queue.queue;
+    if let Some(group) = &args.target.group {
+        return groups::pause(queues, queue, group, args.duration).await;
     }
+    existing(queues, queue).await?;
+    set_paused(queues, queue, true).await
+}
+
+async fn resume(queues: &QueueAdmin, args: QueueOrGroup) -> Result<(), Failure> {
+    let queue = &args.queue.queue;
+    if let Some(group) = &args.group {
+        return groups::resume(queues, queue, group).await;
+    }
+    let info = existing(queues, queue).await?;
+    set_paused(queues, queue, false).await?;
+    obstacles::report_pauses(&info);
+    Ok(())
+}
+
+async fn set_paused(queues: &QueueAdmin, queue: &str, is_paused: bool) -> Result<(), Failure> {
     let settings = QueueSettings {
         paused: Some(is_paused),
         ..QueueSettings::default()
@@ -214,8 +243,6 @@ async fn pause(queues: &QueueAdmin, queue: &str, is_paused: bool) -> Result<(), 
 }
 
 async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
-    let ms =
-        |time: Duration| u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
     let settings = QueueSettings {
         attempts_max: args.attempts,
         backoff_ms: args.backoff.map(ms),
@@ -242,22 +269,37 @@ async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
     };
     let ordering = changed_only(ordering);
     let policy = changed_only(policy);
-    let change = SetQueuePolicyRequest {
+    let mut change = QueueOptions {
         queue: args.queue.queue,
         settings: Some(settings),
         policy,
         ordering,
         unordered: args.unordered,
+        ..QueueOptions::default()
     };
+    if let Some((count, period)) = args.group_rate {
+        let rate = change.group_rate.get_or_insert_default();
+        rate.rate_max = Some(count);
+        rate.rate_period_ms = Some(ms(period));
+    }
+    if let Some(burst) = args.group_burst {
+        change.group_rate.get_or_insert_default().burst_max = Some(burst);
+    }
     let before = surprises::before(queues, &change.queue).await;
     // The oldest call that has all options also works in a cluster with older members.
-    match (ordering.is_some() || change.unordered.is_some(), policy) {
+    let is_about_groups =
+        ordering.is_some() || change.unordered.is_some() || change.group_rate.is_some();
+    match (is_about_groups, policy) {
         (true, _) => queues.set_options(change.clone()).await?,
         (false, Some(policy)) => queues.set_policy(&change.queue, policy, settings).await?,
         (false, None) => queues.configure(&change.queue, settings).await?,
     }
     surprises::unchanged_backlog(&before, &change);
     Ok(())
+}
+
+fn ms(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 fn changed_only<T: Default + PartialEq>(options: T) -> Option<T> {

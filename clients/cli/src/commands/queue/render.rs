@@ -8,7 +8,10 @@ use conclave_client::{
 };
 use serde_json::{Value, json};
 
-use super::obstacles::{self, Obstacles, Stuck};
+use super::{
+    groups,
+    obstacles::{self, Obstacles, Stuck},
+};
 use crate::common::{
     date, duration,
     output::{self, Format, put_bytes, session_hex, session_value, shown},
@@ -87,6 +90,7 @@ pub(super) fn problems(queue: &QueueInfo) -> Vec<&'static str> {
             queue.blocked > queue.held && queue.waiting > 0 && !settings.paused(),
             "groups wait",
         ),
+        (queue.paused_groups > 0, "groups paused"),
         (queue.halted_groups > 0, "groups halted"),
         (queue.held > 0, "jobs held"),
         (queue.suspects > 0, "suspects wait"),
@@ -166,14 +170,22 @@ fn ordering_lines(info: &QueueInfo) -> impl Iterator<Item = (&'static str, Strin
     let ordering = info.ordering.unwrap_or_default();
     let yes = |is_on: bool| is_on.then(|| "yes".to_owned());
     let above = |number: u64, usual: u64| (number > usual).then(|| number.to_string());
+    let rate = info.group_rate.filter(|rate| rate.rate_max() != 0);
     let lines = [
         ("halt on dead", yes(ordering.halt_on_dead())),
         (
             "group concurrency",
             above(ordering.group_concurrency().into(), 1),
         ),
+        ("group rate", rate.map(groups::show::rate)),
+        (
+            "group burst",
+            rate.and_then(|rate| above(rate.burst_max().into(), 0)),
+        ),
         ("fair", yes(ordering.fair())),
         ("unordered", yes(info.unordered)),
+        ("groups paused", above(info.paused_groups, 0)),
+        ("groups at rate", above(info.rate_limited_groups, 0)),
         ("groups halted", above(info.halted_groups, 0)),
         ("held", above(info.held, 0)),
         ("suspects ready", above(info.suspects, 0)),
@@ -225,6 +237,9 @@ fn queue(info: &QueueInfo, obstacles: &Obstacles) -> Value {
         "suspects": info.suspects,
         "halted_groups": info.halted_groups,
         "halted_by": obstacles.halted_by,
+        "paused_groups": info.paused_groups,
+        "rate_limited_groups": info.rate_limited_groups,
+        "group_rate": groups::show::rate_value(info.group_rate),
         "trouble": problems(info),
         "ordering": ordering(info.ordering.unwrap_or_default()),
         "settings": settings(&info.settings.unwrap_or_default()),
@@ -479,6 +494,7 @@ fn job_value(info: &JobInfo) -> Value {
         "finished_ms": time_value(info.finished_ms),
         "body_bytes": info.body_bytes,
     });
+    value["group_info"] = json!(info.group_info.as_ref().map(groups::show::value));
     put_bytes(&mut value, "body", whole_chars(&job.body, info.body_bytes));
     if info.status() == JobStatus::Done {
         put_bytes(&mut value, "result", &info.result);

@@ -3,10 +3,13 @@
 
 use std::time::Duration;
 
-use conclave_client::{Error, QueueAdmin, QueueInfo, SetQueuePolicyRequest};
+use conclave_client::{Error, GroupInfo, JobStatus, QueueAdmin, QueueInfo, QueueOptions};
 use tokio::time::timeout;
 
-use super::render::{count, left};
+use super::{
+    args::LimitArgs,
+    render::{count, left},
+};
 use crate::common::output;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -65,8 +68,64 @@ pub(super) fn spared_by_purge(before: &QueueInfo) {
     }
 }
 
+/// A group as it is now, which is empty if the queue does not know it.
+pub(super) async fn group(queues: &QueueAdmin, queue: &str, name: &str) -> Option<GroupInfo> {
+    let found = read(queues.group(queue, name)).await?;
+    Some(found.unwrap_or_else(|| GroupInfo {
+        name: name.to_owned(),
+        ..GroupInfo::default()
+    }))
+}
+
+fn report_group(group: &GroupInfo, what: &str) {
+    let name = output::plain(&group.name);
+    output::report_line(&format!("the group `{name}` {what}"));
+}
+
+pub(super) fn paused_group(before: &GroupInfo, has_end: bool) {
+    if has_end && before.paused && before.left_ms.is_none() {
+        report_group(before, "already has a pause without an end, which stays");
+    } else if before.waiting + before.claimed + before.dead == 0 {
+        report_group(before, "has no jobs; the pause applies to later ones");
+    }
+}
+
+pub(super) fn resumed_group(queue: &QueueInfo, before: &GroupInfo) {
+    if !before.paused {
+        report_group(before, "was not paused");
+    }
+    if queue.settings.unwrap_or_default().paused() {
+        output::report_line("the whole queue is still paused; resume it without --group");
+    }
+}
+
+pub(super) fn ignored_limits(queue: &QueueInfo, after: &GroupInfo, args: &LimitArgs) {
+    if args.burst.unwrap_or(0) > 0 && after.rate.is_none() {
+        report_group(after, "has no --rate of its own, so --burst has no effect");
+    }
+    if args.concurrency.unwrap_or(0) > 1 && queue.ordering.unwrap_or_default().halt_on_dead() {
+        output::report_line("--concurrency has no effect on the jobs of a --halt-on-dead queue");
+    }
+}
+
+/// Warns if the snooze of a group has become an ordinary one, which delays the job itself.
+pub(super) async fn snoozed_alone(queues: &QueueAdmin, number: u64) {
+    let Some(info) = read(queues.job(number)).await.flatten() else {
+        return;
+    };
+    if info.status() != JobStatus::Delayed {
+        return;
+    }
+    let why = if info.job.is_some_and(|job| job.group.is_empty()) {
+        "it has no group"
+    } else {
+        "pausing its group needs space, and all members to run 0.1.7 or later"
+    };
+    output::report_line(&format!("only job {number} was snoozed: {why}"));
+}
+
 /// Names the changed options that the current jobs do not get.
-pub(super) fn unchanged_backlog(before: &QueueInfo, change: &SetQueuePolicyRequest) {
+pub(super) fn unchanged_backlog(before: &QueueInfo, change: &QueueOptions) {
     fn differs<T: PartialEq>(new: Option<T>, old: Option<T>) -> bool {
         new.is_some() && new != old
     }

@@ -10,7 +10,7 @@ mod run;
 
 use std::{cell::Cell, future::IntoFuture as _, pin::Pin, rc::Rc, time::Duration};
 
-use conclave_client::{Claim, Error, Queue, QueueAdmin, Session, SessionOptions};
+use conclave_client::{Claim, Error, QueueAdmin, QueueInfo, QueueSet, Session, SessionOptions};
 use rustix::process::Signal;
 use tokio::{
     sync::watch,
@@ -53,7 +53,7 @@ struct SignalState {
     signal: Option<(Signal, u32)>,
 }
 
-/// Runs the command for each job until a signal arrives or the queue is drained.
+/// Runs the command for each job until a signal arrives or the queues are drained.
 pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> {
     let mut signals = Signals::new()?;
     let client = connect(global)?;
@@ -80,12 +80,8 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
             }
             Some(failure) => return Err(failure),
             None if args.drain => {
-                drained(
-                    &worker.queues,
-                    &args.queue.queue,
-                    worker.runner.failures.get(),
-                )
-                .await?;
+                let failures = worker.runner.failures.get();
+                drained(&worker.admin, worker.queues.names(), failures).await?;
                 return Ok(0);
             }
             None => return Ok(0),
@@ -96,14 +92,18 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
 /// Runs jobs in one session, and returns the worker once that is closed.
 async fn serve(
     args: &Rc<WorkArgs>,
-    queues: QueueAdmin,
+    admin: QueueAdmin,
     session: Session,
     signals: &mut Signals,
 ) -> Worker {
     let (signal_sender, signal_state) = watch::channel(SignalState::default());
+    let mut queues = session.queue_set(&args.queues);
+    if args.in_order {
+        queues = queues.in_order();
+    }
     let mut worker = Worker {
-        queue: session.queue(&args.queue.queue),
         queues,
+        admin,
         slots: args.jobs.into(),
         runner: Rc::new(Runner {
             args: Rc::clone(args),
@@ -121,12 +121,12 @@ async fn serve(
     };
     // Validate the queue name before any command runs.
     if let Some(next) = &args.then
-        && let Err(error) = worker.queues.queue(next).await
+        && let Err(error) = worker.admin.queue(next).await
     {
         worker.fail(error.into());
     }
     LocalSet::new().run_until(worker.run(signals)).await;
-    worker.queue.withdrawn().await;
+    worker.queues.withdrawn().await;
     timeout(CLEANUP_TIMEOUT, session.close()).await.ok();
     worker.idle.iter().for_each(|it| it.group().end());
     for watchdog in worker.idle.drain(..) {
@@ -135,12 +135,12 @@ async fn serve(
     worker
 }
 
-/// A pending claim request. It returns no jobs only if the queue is drained.
+/// A pending claim request. It returns no jobs only if the queues are drained.
 type Taking = Pin<Box<dyn Future<Output = Result<Vec<Claim>, Error>>>>;
 
 struct Worker {
-    queue: Queue,
-    queues: QueueAdmin,
+    queues: QueueSet,
+    admin: QueueAdmin,
     runner: Rc<Runner>,
     signal_sender: watch::Sender<SignalState>,
     /// Maximum concurrent commands.
@@ -204,18 +204,17 @@ impl Worker {
 
     fn take(&self) -> Taking {
         let free = u32::try_from(self.slots - self.running.len()).unwrap_or(u32::MAX);
-        let take = self.queue.take().max(free);
+        let take = self.queues.take().max(free);
         // Running jobs may still enqueue more.
         if !self.runner.args.drain || !self.running.is_empty() {
             return take.into_future();
         }
-        let queue = self.queue.clone();
         let queues = self.queues.clone();
-        let name = self.runner.args.queue.queue.clone();
+        let admin = self.admin.clone();
         Box::pin(async move {
-            queue.withdrawn().await;
+            queues.withdrawn().await;
             let mut claims = take.clone().try_now().await?;
-            while claims.is_empty() && has_ready(&queues, &name).await? {
+            while claims.is_empty() && has_ready(&admin, queues.names()).await? {
                 claims = take.clone().wait(LIMITED_WAIT).await?;
             }
             Ok(claims)
@@ -264,26 +263,36 @@ impl Worker {
     }
 }
 
-/// Whether jobs are ready. If none could be claimed, they are being throttled.
-async fn has_ready(queues: &QueueAdmin, queue: &str) -> Result<bool, Error> {
-    let found = queues.queue(queue).await?.unwrap_or_default();
-    Ok(found.ready > 0 && !found.settings.unwrap_or_default().paused())
+/// Whether any queue has ready jobs. If none could be claimed, they are being throttled.
+async fn has_ready(admin: &QueueAdmin, queues: &[String]) -> Result<bool, Error> {
+    for queue in queues {
+        let found = admin.queue(queue).await?.unwrap_or_default();
+        if found.ready > 0 && !found.settings.unwrap_or_default().paused() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
-/// Reports the jobs left in the queue. Fails if any command failed.
-async fn drained(queues: &QueueAdmin, queue: &str, failures: u64) -> Result<(), Failure> {
-    let found = queues.queue(queue).await?.unwrap_or_default();
-    let left = render::left(&found);
-    let problems = render::problems(&found);
-    let queue = output::plain(queue);
-    if left > 0 {
-        let left = render::count(left);
-        let problems = if problems.is_empty() {
-            "not yet ready".to_owned()
-        } else {
-            problems.join(", ")
-        };
-        output::report_line(&format!("`{queue}` still has {left}: {problems}"));
+fn report_left(queue: &QueueInfo) {
+    let left = match render::left(queue) {
+        0 => return,
+        left => render::count(left),
+    };
+    let problems = render::problems(queue);
+    let problems = if problems.is_empty() {
+        "not yet ready".to_owned()
+    } else {
+        problems.join(", ")
+    };
+    let name = output::plain(&queue.name);
+    output::report_line(&format!("`{name}` still has {left}: {problems}"));
+}
+
+/// Reports the jobs left in each queue. Fails if any command failed.
+async fn drained(admin: &QueueAdmin, queues: &[String], failures: u64) -> Result<(), Failure> {
+    for queue in queues {
+        report_left(&admin.queue(queue).await?.unwrap_or_default());
     }
     match failures {
         0 => Ok(()),
