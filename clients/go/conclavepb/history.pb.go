@@ -37,7 +37,8 @@ const (
 	HistoryEvent_SESSION HistoryEvent_Subject = 3
 	// Jobs `failed` an attempt, `died`, were `cancelled`, `rescheduled` or `redriven`, or are `done`
 	// after a failure or for a schedule. The queue was `purged`, `redriven`, `configured`,
-	// `paused`, `resumed` or `deleted`.
+	// `paused`, `resumed` or `deleted`. `group_paused`, `group_resumed`, `group_configured`: an
+	// operator has changed the group with whose name `detail` begins.
 	HistoryEvent_QUEUE HistoryEvent_Subject = 4
 	// `enqueued`, `skipped`, `declared`, `deleted`. `missed`: all runs from `since_ms` on were
 	// skipped, except for the latest one that was due.
