@@ -10,6 +10,7 @@ import ts from "typescript";
 const RECEIVED = new Set([
   "BatchOutcome",
   "FoundJob",
+  "GroupInfo",
   "Job",
   "JobStatus",
   "Leader",

@@ -28,6 +28,10 @@ export function requireBoolean(name: string, value: unknown): void {
   if (typeof value !== "boolean") throw invalid(`${name} must be a boolean, but is of type ${kindOf(value)}`);
 }
 
+export function requireCount(name: string, value: unknown): void {
+  if (!Number.isSafeInteger(value) || Number(value) < 0) throw invalid(`${name} must be an integer of at least zero`);
+}
+
 /** Calling a generator would run none of its code, and still look like a success. */
 export function requireFunction(name: string, value: unknown): void {
   if (typeof value === "function" && !types.isGeneratorFunction(value)) return;

@@ -6,11 +6,13 @@ import { invalid } from "./errors.js";
 import { acquire, type Lock, type LockNames, type LockOptions } from "./lock.js";
 import { encodeJob, encodeJobs, type NewJob } from "./new-job.js";
 import { type PutOptions, Queue, submit } from "./queue.js";
+import { QueueList } from "./queue-list.js";
 import { SafePoint } from "./safe-point.js";
 import type { ConnectOptions, Logger } from "./settings.js";
 import { Slots } from "./slots.js";
 import { enqueueTraced, type Spans } from "./tracing.js";
 import { millis } from "./wire.js";
+import { type Handler, type SeveralQueuesOptions, Worker } from "./worker.js";
 
 /** When a schedule runs: by a cron expression in a time zone (UTC by default), or at an interval. */
 export type ScheduleOptions = ({ cron: string; zone?: string } | { everyMs: number }) &
@@ -87,6 +89,15 @@ export class Client implements AsyncDisposable {
 
   queue(name: string): Queue {
     return new Queue(this.#engine, name);
+  }
+
+  /**
+   * Like `Queue.work`, for up to 100 queues with one concurrency. Priorities count only within a queue.
+   * With more than one, `done` rejects with `UPGRADE_UNFINISHED` unless the cluster has finished its upgrade to 0.1.7.
+   */
+  work(queues: readonly string[], handler: Handler, options: SeveralQueuesOptions = {}): Worker {
+    const { inOrder = false, signal, ...others } = checkOptions(options);
+    return new Worker(this.#engine, QueueList.checked(queues, inOrder), handler, { ...others, signal });
   }
 
   /** Enqueues up to 1,000 jobs in any queues atomically and in order, and returns their numbers. */

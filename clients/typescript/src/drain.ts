@@ -1,5 +1,6 @@
 // A test cannot wait for delays and backoffs, and a worker never says that it has run out of jobs.
 // So a drain runs the ready jobs, and whenever there is none, skips ahead to the one that is due next.
+// The pause of a group is skipped like a delay, if it has an end.
 // It counts the time that it has skipped, to keep the order of production: a job that always snoozes for an hour
 // runs 24 times before one with a delay of a day.
 
@@ -9,6 +10,7 @@ import { describe, invalid, Snooze } from "./errors.js";
 import type { ClaimedJob } from "./job.js";
 import type { JobInfo } from "./job-status.js";
 import type { Queue } from "./queue.js";
+import { QueueList } from "./queue-list.js";
 import { scanJobs } from "./search.js";
 import { onAbort } from "./signals.js";
 import { type Handler, Worker } from "./worker.js";
@@ -26,9 +28,19 @@ export interface Drained {
   snoozed: number;
   /** What the handler has thrown, other than `Snooze`, or else why its attempt failed; oldest first. */
   errors: unknown[];
-  /** The jobs that are left and not dead, such as blocked ones and those of a paused queue. */
+  /** The jobs that are left and not dead, such as blocked ones and those of a paused queue or group. */
   remaining: number;
 }
+
+/** A job's delay or a group's pause. */
+interface Wait {
+  key: string;
+  leftMs: number;
+  skip(): Promise<unknown>;
+}
+
+const jobKey = (number: string | bigint): string => `job ${number}`;
+const groupKey = (name: string): string => `group ${name}`;
 
 // How long to wait for a ready job. Without that, even a high rate limit would end a drain at random.
 const TAKE_WAIT = 2000;
@@ -37,8 +49,9 @@ const TAKE_WAIT = 2000;
  * Runs a queue's jobs now, one at a time and as a worker does, until none is left that can run. For tasks, pass
  * their `router`. Delayed, snoozed and retrying jobs are made due, so one that always fails runs until it is dead.
  *
- * Dead jobs stay dead, and groups keep their order. It returns early if the queue is paused, or if its limits
- * hold a job back for two seconds. No other worker may serve the queue meanwhile.
+ * Dead jobs stay dead, and groups keep their order. A paused group is resumed if its pause has an end, and is
+ * otherwise left alone. It returns early if the queue is paused, or if a limit of the queue or the rate of a group
+ * holds a job back for two seconds. No other worker may serve the queue meanwhile.
  */
 export async function drain(queue: Queue, handler: Handler, options: DrainOptions = {}): Promise<Drained> {
   if (!queue?.engine) throw invalid("the first argument must be a queue, as from client.queue(name)");
@@ -54,7 +67,7 @@ class Drain {
   readonly #errors: unknown[] = [];
   #attempts = 0;
   #skippedMs = 0;
-  /** For each waiting job's number, the time that had been skipped when its wait began. */
+  /** For the key of each wait, the time that had been skipped when it began. */
   readonly #postponedAt = new Map<string, number>();
 
   constructor(
@@ -66,11 +79,11 @@ class Drain {
 
   async run(): Promise<Drained> {
     while (await this.#runReady()) {
-      const job = await this.#dueNext();
-      if (!job) break;
-      if (job.status === "READY") continue;
-      this.#skippedMs = Math.max(this.#skippedMs, this.#dueMs(job));
-      await this.queue.engine.call("/v1/queue/reschedule", { numbers: [job.number] }, this.signal);
+      const wait = await this.#dueNext();
+      if (!wait) break;
+      if (wait === "ready") continue;
+      this.#skippedMs = Math.max(this.#skippedMs, this.#dueMs(wait));
+      await wait.skip();
     }
     const { ready, delayed, blocked, claimed, retrying } = await this.queue.stats({ signal: this.signal });
     return { ...this.#counts, errors: [...this.#errors], remaining: ready + delayed + blocked + claimed + retrying };
@@ -87,20 +100,35 @@ class Drain {
     return false;
   }
 
-  /** A job that has just become ready, or else the one whose delay ends first. */
-  async #dueNext(): Promise<JobInfo | undefined> {
-    const [{ engine, name }, jobs] = [this.queue, [] as JobInfo[]];
+  /** The wait that ends first, unless a job has just become ready. */
+  async #dueNext(): Promise<Wait | "ready" | undefined> {
+    const { engine, name } = this.queue;
+    const waits: Wait[] = [];
     for await (const job of scanJobs(engine, { queue: name, body_bytes_max: 1 }, this.signal)) {
-      if (job.status === "READY") return job;
-      if (job.status === "DELAYED" || job.status === "RETRYING") jobs.push(job);
+      if (job.status === "READY") return "ready";
+      waits.push(...this.#waitsOf(job));
     }
-    return jobs.sort((a, b) => this.#dueMs(a) - this.#dueMs(b))[0];
+    return waits.sort((a, b) => this.#dueMs(a) - this.#dueMs(b))[0];
   }
 
-  #dueMs(job: JobInfo): number {
-    const since = this.#postponedAt.get(String(job.number)) ?? this.#skippedMs;
-    this.#postponedAt.set(String(job.number), since);
-    return since + Number(job.left_ms ?? 0);
+  /** None if the job's group is paused without an end. */
+  *#waitsOf({ number, status, left_ms, group_info: group }: JobInfo): Generator<Wait> {
+    const { queue, signal } = this;
+    if (group?.paused) {
+      if (group.left_ms === undefined) return;
+      const skip = (): Promise<void> => queue.resumeGroup(group.name, { signal });
+      yield { key: groupKey(group.name), leftMs: Number(group.left_ms), skip };
+    }
+    if (status === "DELAYED" || status === "RETRYING") {
+      const skip = (): Promise<void> => queue.engine.call("/v1/queue/reschedule", { numbers: [number] }, signal);
+      yield { key: jobKey(number), leftMs: Number(left_ms ?? 0), skip };
+    }
+  }
+
+  #dueMs({ key, leftMs }: Wait): number {
+    const since = this.#postponedAt.get(key) ?? this.#skippedMs;
+    this.#postponedAt.set(key, since);
+    return since + leftMs;
   }
 
   /** Returns whether a job has run. */
@@ -117,7 +145,8 @@ class Drain {
       }
     });
     if (!job) return false;
-    this.#postponedAt.delete(String(job.number));
+    this.#postponedAt.delete(jobKey(job.number));
+    this.#postponedAt.delete(groupKey(job.group));
     const outcome = job.reportedAs ?? "failed";
     if (outcome === "failed" && errors.length === 0) {
       errors.push(job.isCancelled ? job.signal.reason : new Error(`the outcome of ${job} was rejected; see the log`));
@@ -129,7 +158,8 @@ class Drain {
   }
 
   async #workOnce(handler: Handler): Promise<void> {
-    const worker = new Worker(this.queue.engine, this.queue.name, handler, {}, { waitMs: TAKE_WAIT });
+    const { engine, name } = this.queue;
+    const worker = new Worker(engine, new QueueList([name]), handler, {}, { waitMs: TAKE_WAIT });
     const unsubscribe = onAbort(this.signal, () => void worker.stop({ timeoutMs: 0 }).catch(() => {}));
     await worker.done.finally(unsubscribe);
   }

@@ -12,12 +12,14 @@ const SUSPECT_MAX = new Map(
     "waitSteppingDown waitMs": 9,
     // A tenth of a second can be meant.
     delayMs: 60,
+    groupRatePeriodMs: 60,
     ratePeriodMs: 60,
     timeoutMs: 60,
     waitMs: 60,
     // Less than a second is of little use.
     atLeastMs: 999,
     attemptTimeoutMs: 999,
+    durationMs: 999,
     everyMs: 999,
     "extend timeoutMs": 999,
     heartbeatTimeoutMs: 999,

@@ -43,9 +43,20 @@ export class Permanent extends Error {
 /** Throw it in a handler to run the job again after a delay, without using an attempt. A negative one is 1 ms. */
 export class Snooze extends Error {
   override name = "Snooze";
+  /** Whether it pauses the job's group. */
+  readonly group: boolean;
 
-  constructor(readonly delayMs: number) {
+  /**
+   * With `group`, no job of this job's group starts for `delayMs`, which is raised to a second or cut to 24 hours.
+   * An ordered job keeps its place, and an unordered one goes behind those that wait. Only the job is delayed if it
+   * has no group, if the worker may not write to the queue, or if the cluster has no space or is too old.
+   */
+  constructor(
+    readonly delayMs: number,
+    options?: { group?: boolean },
+  ) {
     super(`snoozed for ${delayMs} ms`);
+    this.group = Boolean(options?.group);
   }
 }
 

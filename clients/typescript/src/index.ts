@@ -16,6 +16,7 @@ export {
   WaitTimeout,
 } from "./errors.js";
 export type { Grant, WaitOptions } from "./grant.js";
+export type { GroupInfo, GroupLimits, GroupRate, GroupsOptions } from "./groups.js";
 export type { BatchOutcome, Job, StopReason } from "./job.js";
 export type { JobRef } from "./job-ref.js";
 export type { JobStatus } from "./job-status.js";
@@ -31,4 +32,4 @@ export type { SlotMember, Slots } from "./slots.js";
 export { type Route, router, Task, type TaskOptions } from "./tasks.js";
 export { withTraceContext } from "./tracing.js";
 export type { Data, Guard } from "./wire.js";
-export type { Handler, Worker, WorkOptions } from "./worker.js";
+export type { Handler, SeveralQueuesOptions, Worker, WorkOptions } from "./worker.js";

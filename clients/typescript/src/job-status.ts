@@ -1,5 +1,6 @@
 // What the cluster tells about a job.
 
+import { decodeGroup, type GroupInfo, type WireGroup } from "./groups.js";
 import { decodeProgress } from "./progress.js";
 import { decodeDate } from "./wire.js";
 
@@ -24,6 +25,8 @@ export interface JobStatus {
   readonly startedAt: Date | undefined;
   /** When it became done, cancelled or dead. */
   readonly finishedAt: Date | undefined;
+  /** The group of a waiting job, while that is paused or at its rate. */
+  readonly groupInfo: GroupInfo | undefined;
 }
 
 export interface JobInfo extends Pick<JobStatus, "status" | "attempts" | "error"> {
@@ -38,6 +41,7 @@ export interface JobInfo extends Pick<JobStatus, "status" | "attempts" | "error"
   enqueued_ms?: string;
   started_ms?: string;
   finished_ms?: string;
+  group_info?: WireGroup;
 }
 
 export function decodeStatus(info: JobInfo): JobStatus {
@@ -53,5 +57,6 @@ export function decodeStatus(info: JobInfo): JobStatus {
     enqueuedAt: decodeDate(info.enqueued_ms),
     startedAt: decodeDate(info.started_ms),
     finishedAt: decodeDate(info.finished_ms),
+    groupInfo: info.group_info && decodeGroup(info.group_info),
   };
 }

@@ -4,7 +4,7 @@ import { now } from "./clock.js";
 import { Context } from "./context.js";
 import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
-import { ClaimLost, GivenBack, hasReason, invalid } from "./errors.js";
+import { ClaimLost, ConclaveError, GivenBack, hasReason, invalid } from "./errors.js";
 import { encodeJobs, type NewJob } from "./new-job.js";
 import { decodeProgress, encodeProgress, type Reported } from "./progress.js";
 import type { Session } from "./session.js";
@@ -132,6 +132,12 @@ const RESULT_BYTES_MAX = 64 * 1024;
 const SPACE_RETRY_PAUSE = 1000;
 // How long a job waits for space, and then makes way for others, which may be what frees some.
 const SPACE_WAIT = 30_000;
+
+/** Why the cluster may refuse to snooze a group, by the reason of its error. */
+const GROUP_SNOOZE_REFUSALS = new Map([
+  ["UPGRADE_UNFINISHED", "the cluster has not finished its upgrade to 0.1.7"],
+  ["PERMISSION_DENIED", "this user may not write to the queue"],
+]);
 
 /** Sends reports, and returns the claims among them that had ended. */
 export async function sendReports(session: Session, body: object, signal?: AbortSignal): Promise<Claim[]> {
@@ -316,11 +322,28 @@ export class ClaimedJob implements Job {
 
   /** Without `delayMs`, the queue's backoff applies. */
   fail(error: string, dead: boolean, delayMs?: number): Promise<void> {
-    return this.#sendAlone("failed", { nacks: [{ claim: this.#claim, error, dead, delay_ms: delayMs }] });
+    return this.#send("failed", () =>
+      this.#giveUp({ nacks: [{ claim: this.#claim, error, dead, delay_ms: delayMs }] }),
+    );
   }
 
   snooze(delayMs: number): Promise<void> {
-    return this.#sendAlone("snoozed", { snoozes: [{ claim: this.#claim, delay_ms: delayMs }] });
+    return this.#send("snoozed", () => this.#giveUp({ snoozes: [{ claim: this.#claim, delay_ms: delayMs }] }));
+  }
+
+  /** Snoozes only the job if the cluster refuses to pause its group, since the worker must go on. */
+  snoozeGroup(delayMs: number): Promise<void> {
+    const snooze = { claim: this.#claim, delay_ms: delayMs };
+    return this.#send("snoozed", async () => {
+      try {
+        return await this.#sendAlone({ snoozes: [{ ...snooze, group: true }] });
+      } catch (error) {
+        const cause = error instanceof ConclaveError && GROUP_SNOOZE_REFUSALS.get(error.reason);
+        if (!cause) throw error;
+        this.#session.warnOnce(`a snooze of a group delays only its own job, since ${cause}`);
+        return this.#giveUp({ snoozes: [snooze] });
+      }
+    });
   }
 
   /** Waits for a report in flight, which a later one could overtake. */
@@ -345,14 +368,19 @@ export class ClaimedJob implements Job {
     this.#session.progress.forget(this.#claim);
   }
 
-  /** It carries the latest progress, since it may overtake the request that has that value. */
-  #sendAlone(kind: ReportKind, report: object): Promise<void> {
+  /**
+   * Returns whether the claim had ended. The report carries the latest progress, since it may overtake the request
+   * that has that value.
+   */
+  async #sendAlone(report: object): Promise<boolean> {
     const hasProgress = this.#takenProgress !== undefined && this.#newProgress !== undefined;
     const body = hasProgress ? { ...report, progress: [{ claim: this.#claim, value: this.#newProgress }] } : report;
-    // A session needs no permission to give up a claim that it holds.
-    const denied = (error: unknown): boolean | Promise<never> =>
-      hasReason(error, "PERMISSION_DENIED") || Promise.reject(error);
-    return this.#send(kind, () => sendReports(this.#session, body).then((stale) => stale.length > 0, denied));
+    return (await sendReports(this.#session, body)).length > 0;
+  }
+
+  /** Like `#sendAlone`. A session needs no permission to give up a claim that it holds, so a denied one has ended. */
+  #giveUp(report: object): Promise<boolean> {
+    return this.#sendAlone(report).catch((error) => hasReason(error, "PERMISSION_DENIED") || Promise.reject(error));
   }
 
   async #send(kind: ReportKind, isStale: () => Promise<boolean>): Promise<void> {

@@ -7,7 +7,6 @@ import { describe, invalid } from "./errors.js";
 import type { Claim } from "./job.js";
 import { parseJson, rejectLosses, stringifyJson } from "./json.js";
 import type { Session } from "./session.js";
-import type { Logger } from "./settings.js";
 import { pause } from "./signals.js";
 
 /** The progress of a claimed job, as JSON text. */
@@ -53,13 +52,9 @@ export function decodeProgress(text: string | undefined): unknown {
 export class ProgressSender {
   /** The latest value of each claim that the cluster may not have yet. */
   readonly #unsaved = new Map<Claim, string>();
-  readonly #logged = new Set<string>();
   #isRunning = false;
 
-  constructor(
-    private readonly session: Session,
-    private readonly logger: Logger,
-  ) {}
+  constructor(private readonly session: Session) {}
 
   /** Each job must always pass the same `claim` object. */
   set(claim: Claim, value: string): void {
@@ -73,12 +68,12 @@ export class ProgressSender {
   }
 
   warnOfOldCluster(): void {
-    this.#logOnce("the progress of jobs is not saved until the cluster has finished its upgrade to 0.1.7");
+    this.session.warnOnce("the progress of jobs is not saved until the cluster has finished its upgrade to 0.1.7");
   }
 
   warnIfDropped({ progress_dropped = [] }: Reported): void {
     if (progress_dropped.length === 0) return;
-    this.#logOnce("the cluster has no space for the progress of a job, which keeps its previous value");
+    this.session.warnOnce("the cluster has no space for the progress of a job, which keeps its previous value");
   }
 
   async #run(): Promise<void> {
@@ -115,12 +110,7 @@ export class ProgressSender {
       this.warnIfDropped(await this.session.ask<Reported>("/v1/queue/complete", { progress: updates }));
       for (const { claim, value } of updates) if (this.#unsaved.get(claim) === value) this.#unsaved.delete(claim);
     } catch (error) {
-      if (!this.session.signal.aborted) this.#logOnce("failed to save the progress of jobs; retrying", error);
+      if (!this.session.signal.aborted) this.session.warnOnce("failed to save the progress of jobs; retrying", error);
     }
-  }
-
-  #logOnce(message: string, ...error: [unknown?]): void {
-    if (!this.#logged.has(message)) this.logger.warn(message, ...error);
-    this.#logged.add(message);
   }
 }

@@ -1,7 +1,6 @@
 // The settings and the statistics of a queue.
 
-import { rejectUnknown, requireBoolean, requireObject } from "./arguments.js";
-import { invalid } from "./errors.js";
+import { rejectUnknown, requireBoolean, requireCount, requireObject } from "./arguments.js";
 import { millis } from "./wire.js";
 
 /** How the groups of a queue are run. All but `fair` apply to jobs that are enqueued from then on. */
@@ -51,13 +50,18 @@ export interface QueueSettings extends Required<Ordering> {
   ratePeriodMs: number;
   /** By how many claims any span of time may exceed the rate. */
   burst: number;
+  /** Like `rate`, for each group that has none of its own. A change also applies to jobs that already wait. */
+  groupRate: number;
+  groupRatePeriodMs: number;
+  groupBurst: number;
 }
 
 /** The numbers of a queue's jobs in each state. */
 export interface QueueStats {
+  /** Includes jobs that wait only for a limit of the queue, or for the rate of their group. */
   readonly ready: number;
   readonly delayed: number;
-  /** Due, but behind others in their group, or held for a batch. */
+  /** Due, but behind others in their group, in a paused group, or held for a batch. */
   readonly blocked: number;
   readonly claimed: number;
   readonly retrying: number;
@@ -66,9 +70,12 @@ export interface QueueStats {
   readonly held: number;
   /** Groups that a dead job blocks. */
   readonly haltedGroups: number;
+  readonly pausedGroups: number;
+  /** Groups whose next job waits only for their rate. */
+  readonly rateLimitedGroups: number;
 }
 
-type Part = "settings" | "policy" | "ordering";
+type Part = "settings" | "policy" | "ordering" | "group_rate";
 type WireSettings = { [part in Part]?: Record<string, unknown> } & { unordered?: boolean };
 export type QueueInfo = WireSettings & Record<string, unknown>;
 
@@ -88,6 +95,9 @@ const FIELDS: Record<Exclude<keyof QueueSettings, "unordered">, [Part, string, "
   rate: ["policy", "rate_max", "count"],
   ratePeriodMs: ["policy", "rate_period_ms", "ms"],
   burst: ["policy", "burst_max", "count"],
+  groupRate: ["group_rate", "rate_max", "count"],
+  groupRatePeriodMs: ["group_rate", "rate_period_ms", "ms"],
+  groupBurst: ["group_rate", "burst_max", "count"],
   haltOnDead: ["ordering", "halt_on_dead", "flag"],
   groupConcurrency: ["ordering", "group_concurrency", "count"],
   fair: ["ordering", "fair", "flag"],
@@ -104,9 +114,7 @@ export function encodeSettings(settings: Partial<QueueSettings>): WireSettings {
     delete others[name];
     if (value === undefined) continue;
     if (type === "flag") requireBoolean(name, value ?? false);
-    if (type === "count" && !(Number.isSafeInteger(value) && Number(value) >= 0)) {
-      throw invalid(`${name} must be an integer of at least zero`);
-    }
+    if (type === "count") requireCount(name, value);
     encoded[part] = { ...encoded[part], [field]: type === "ms" ? millis(value as number) : value };
   }
   rejectUnknown(others);
@@ -132,5 +140,7 @@ export function decodeStats(info: QueueInfo = {}): QueueStats {
     dead: count("dead"),
     held: count("held"),
     haltedGroups: count("halted_groups"),
+    pausedGroups: count("paused_groups"),
+    rateLimitedGroups: count("rate_limited_groups"),
   };
 }

@@ -1,9 +1,18 @@
-import { checkOptions, ignoreIndex, onlySignal, requireString } from "./arguments.js";
+import { checkOptions, ignoreIndex, onlySignal, rejectUnknown, requireString } from "./arguments.js";
 import { Batcher } from "./batcher.js";
 import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
+import {
+  checkGroup,
+  encodeLimits,
+  type GroupInfo,
+  type GroupLimits,
+  type GroupsOptions,
+  largestGroups,
+  listGroups,
+} from "./groups.js";
 import { JobRef } from "./job-ref.js";
 import { encodeOptions, type JobOptions, type WireJob } from "./new-job.js";
 import {
@@ -15,10 +24,20 @@ import {
   type QueueSettings,
   type QueueStats,
 } from "./queue-info.js";
+import { QueueList } from "./queue-list.js";
 import { awaitResult, checkWait } from "./result.js";
 import { changeJobs, type FoundJob, findJobs, type JobFilter, type Redriven } from "./search.js";
 import { currentTrace, enqueueTraced } from "./tracing.js";
-import { type Data, encode, encodeGuard, encodeNumber, type Guard, withOptional } from "./wire.js";
+import {
+  type Data,
+  encode,
+  encodeGuard,
+  encodeNumber,
+  type Guard,
+  millis,
+  rejectTooOld,
+  withOptional,
+} from "./wire.js";
 import { type Handler, Worker, type WorkOptions } from "./worker.js";
 
 export interface PutOptions extends CallOptions {
@@ -77,7 +96,7 @@ export class Queue {
 
   /** Starts a worker, which keeps the process alive until it is stopped. A job runs at least once. */
   work(handler: Handler, options: WorkOptions = {}): Worker {
-    return new Worker(this.#engine, this.name, handler, options);
+    return new Worker(this.#engine, new QueueList([this.name]), handler, options);
   }
 
   /** The job with this number, if it belongs to this queue. It makes no call. */
@@ -141,11 +160,16 @@ export class Queue {
    * Every process may call it at its start. The queue then exists even when it is empty.
    */
   async configure(settings: Partial<QueueSettings>, options: CallOptions = {}): Promise<void> {
-    const [{ unordered, ...parts }, signal] = [encodeSettings(settings), onlySignal(options)];
+    const [{ unordered, group_rate, ...parts }, signal] = [encodeSettings(settings), onlySignal(options)];
     warnOfSeconds(this.#engine.logger, "configure", settings);
     const send = (fields: object): Promise<void> =>
       this.#engine.call("/v1/queue/set_policy", { queue: this.name, ...parts, ...fields }, signal);
-    await (unordered === false ? withOptional({ unordered }, send) : send({ unordered }));
+    // A setting that the cluster is too old for is off already.
+    const sendWithRate = (fields: object): Promise<void> =>
+      settings.groupRate === 0
+        ? withOptional({ group_rate }, (rate) => send({ ...fields, ...rate }))
+        : send({ ...fields, group_rate });
+    await (unordered === false ? withOptional({ unordered }, sendWithRate) : sendWithRate({ unordered }));
   }
 
   /** Like `configure`, for the settings of groups. */
@@ -163,6 +187,51 @@ export class Queue {
   /** Counts the jobs. Linearizable. */
   async stats(options: CallOptions = {}): Promise<QueueStats> {
     return decodeStats(await this.#info(options));
+  }
+
+  /**
+   * Starts no job of this group for `durationMs`, or else until `resumeGroup`. It never shortens a pause, so zero
+   * pauses nothing. The group need not have jobs. It still accepts puts, and its running jobs go on.
+   */
+  async pauseGroup(group: string, options: CallOptions & { durationMs?: number } = {}): Promise<void> {
+    const { durationMs, signal, ...unknown } = checkOptions(options);
+    rejectUnknown(unknown);
+    warnOfSeconds(this.#engine.logger, "pauseGroup", { durationMs });
+    await this.#configureGroup(group, { paused: true, pause_ms: millis(durationMs) }, signal);
+  }
+
+  /** Ends any pause of this group, including one from a `Snooze`. */
+  async resumeGroup(group: string, options: CallOptions = {}): Promise<void> {
+    await this.#configureGroup(group, { paused: false }, onlySignal(options));
+  }
+
+  /**
+   * Changes the given limits of one group, and leaves the others. They apply at once, also to jobs that already wait,
+   * and stay until they are set to zero or the queue is deleted.
+   */
+  async limitGroup(group: string, limits: Partial<GroupLimits>, options: CallOptions = {}): Promise<void> {
+    const changes = encodeLimits(limits);
+    warnOfSeconds(this.#engine.logger, "limitGroup", limits);
+    await this.#configureGroup(group, changes, onlySignal(options));
+  }
+
+  /**
+   * The groups that have jobs, a pause or limits of their own, with the most waiting jobs first. The server reads all
+   * groups in steps for this, so the list is not a snapshot.
+   */
+  async groups(options: GroupsOptions = {}): Promise<GroupInfo[]> {
+    return largestGroups(this.#engine, this.name, options);
+  }
+
+  /** One group, unless it has no jobs, no pause and no limits of its own. Linearizable. */
+  async group(group: string, options: CallOptions = {}): Promise<GroupInfo | undefined> {
+    const request = { queue: this.name, group: checkGroup(group) };
+    return (await listGroups(this.#engine, request, onlySignal(options)))[0];
+  }
+
+  async #configureGroup(group: string, changes: object, signal: AbortSignal | undefined): Promise<void> {
+    const body = { queue: this.name, group: checkGroup(group), ...changes };
+    await this.#engine.call("/v1/queue/configure_group", body, signal).catch(rejectTooOld);
   }
 
   async #info(options: CallOptions): Promise<QueueInfo | undefined> {

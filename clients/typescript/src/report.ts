@@ -13,6 +13,9 @@ import { type Data, isData } from "./wire.js";
 const UNKNOWN_NAME_DELAY = 60_000;
 // After later attempts the default backoff is longer, since it starts at a second and doubles.
 const UNKNOWN_NAME_ATTEMPT_MAX = 6;
+// The cluster's range for the pause of a group. It also holds if only the job can be snoozed.
+const GROUP_SNOOZE_MIN = 1000;
+const GROUP_SNOOZE_MAX = 86_400_000;
 
 export type Outcome = { value: unknown } | { error: unknown };
 
@@ -42,20 +45,27 @@ function isLost(error: unknown): boolean {
 }
 
 function fail(job: ClaimedJob, error: unknown, logger: Logger): Promise<void> {
-  const snooze = error instanceof Snooze ? safely(() => snoozeMs(error, logger)) : undefined;
-  if (snooze !== undefined) return job.snooze(snooze);
+  const snooze = error instanceof Snooze ? safely(() => checkSnooze(error, logger)) : undefined;
+  if (snooze) return snooze.group ? job.snoozeGroup(snooze.delayMs) : job.snooze(snooze.delayMs);
   logger.warn(`${job} ${error instanceof Permanent ? "is dead" : "failed"}`, error);
   const isDelayed = error instanceof UnknownName && job.attempt <= UNKNOWN_NAME_ATTEMPT_MAX;
   return job.fail(describeFailure(error), error instanceof Permanent, isDelayed ? UNKNOWN_NAME_DELAY : undefined);
 }
 
-/** The delay to send, unless it is invalid. A time that has passed gives 1 ms, since zero would not be counted. */
-function snoozeMs(snooze: Snooze, logger: Logger): number | undefined {
-  const delayMs = Math.ceil(snooze.delayMs);
-  if (snooze.delayMs < 0) return 1;
+/** The snooze to send, unless its delay is invalid. */
+function checkSnooze(snooze: Snooze, logger: Logger): { delayMs: number; group: boolean } | undefined {
+  // A subclass may use this name for something else.
+  const group = snooze.group === true;
+  const delayMs = Math.ceil(inRange(snooze.delayMs, group));
   if (!Number.isSafeInteger(delayMs)) return undefined;
-  warnOfSeconds(logger, "Snooze", { delayMs });
-  return delayMs;
+  warnOfSeconds(logger, "Snooze", { delayMs: Math.ceil(snooze.delayMs) });
+  return { delayMs, group };
+}
+
+/** For a single job, a time that has passed gives 1 ms, since zero would not be counted. */
+function inRange(delayMs: number, group: boolean): number {
+  if (group) return Math.min(Math.max(delayMs, GROUP_SNOOZE_MIN), GROUP_SNOOZE_MAX);
+  return delayMs < 0 ? 1 : delayMs;
 }
 
 async function succeed(job: ClaimedJob, value: unknown, logger: Logger): Promise<void> {

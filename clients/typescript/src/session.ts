@@ -28,6 +28,7 @@ export class Session {
   readonly news = new MessageChannel();
   readonly #ended = new AbortController();
   readonly #unfinished = new Set<number>();
+  readonly #warnings = new Set<string>();
   #lastRequest = 0;
   #loss?: Loss;
   #isApplying = false;
@@ -38,7 +39,7 @@ export class Session {
     readonly id: string,
     readonly lease: Lease,
   ) {
-    this.progress = new ProgressSender(this, logger);
+    this.progress = new ProgressSender(this);
     void this.#followEvents();
   }
 
@@ -200,6 +201,12 @@ export class Session {
   giveBack(work: Promise<unknown>): Promise<unknown> {
     // It is denied only if the session has nothing to give up.
     return this.cleanUp(work.catch((it) => hasReason(it, "PERMISSION_DENIED", "CANCELLED") || this.abandon(it)));
+  }
+
+  /** Logs each message once per session. */
+  warnOnce(message: string, ...error: [unknown?]): void {
+    if (!this.#warnings.has(message)) this.logger.warn(message, ...error);
+    this.#warnings.add(message);
   }
 
   #begin(): number {

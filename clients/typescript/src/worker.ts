@@ -4,7 +4,7 @@ import { Batcher } from "./batcher.js";
 import { now } from "./clock.js";
 import { warnOfSeconds } from "./durations.js";
 import { type Engine, STOP_TIMEOUT } from "./engine.js";
-import { describe, invalid, WaitTimeout } from "./errors.js";
+import { describe, hasReason, invalid, WaitTimeout } from "./errors.js";
 import {
   ClaimedJob,
   type Job,
@@ -15,6 +15,7 @@ import {
   sendReports,
   type TakenJob,
 } from "./job.js";
+import type { QueueList } from "./queue-list.js";
 import { type Outcome, report } from "./report.js";
 import type { Session } from "./session.js";
 import { abortable, onAbort, pause, settles } from "./signals.js";
@@ -39,6 +40,14 @@ export interface WorkOptions {
   signal?: AbortSignal;
 }
 
+export interface SeveralQueuesOptions extends WorkOptions {
+  /**
+   * Takes from a later queue only what the earlier ones cannot supply, so the later ones can starve. By default,
+   * the queues that have ready jobs take turns.
+   */
+  inOrder?: boolean;
+}
+
 // How long a handler has to end after its job was cancelled, or after `complete`.
 const GRACE = 1000;
 // How many handlers may run beyond that without counting towards the concurrency.
@@ -51,7 +60,7 @@ const SHUTDOWN: Stop = { reason: "shutdown", text: "was interrupted, since its w
 /** Within a handler, and in what it has started: whether its worker is stopping, and has to wait for it. */
 const isHoldingUp = new AsyncLocalStorage<() => boolean>();
 
-/** Runs a handler for each job of a queue, and reports how it ended. Outlasts outages. */
+/** Runs a handler for each job of its queues, and reports how it ended. Outlasts outages. */
 export class Worker implements AsyncDisposable {
   /**
    * Resolves once it has stopped. Rejects, also after the running jobs, if the cluster rejects it for good.
@@ -59,7 +68,7 @@ export class Worker implements AsyncDisposable {
    */
   readonly done: Promise<void>;
   readonly #engine: Engine;
-  readonly #queue: string;
+  readonly #queues: QueueList;
   readonly #handler: Handler;
   readonly #runner: Runner;
   readonly #stopping = new AbortController();
@@ -77,7 +86,7 @@ export class Worker implements AsyncDisposable {
   #madeRoom = (): void => {};
 
   /** @internal With `once`, it waits that long for one job, runs it and stops. */
-  constructor(engine: Engine, queue: string, handler: Handler, options: WorkOptions, once?: { waitMs: number }) {
+  constructor(engine: Engine, queues: QueueList, handler: Handler, options: WorkOptions, once?: { waitMs: number }) {
     requireFunction("the handler", handler);
     const { concurrency = 1, heartbeatTimeoutMs, signal, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
@@ -87,7 +96,7 @@ export class Worker implements AsyncDisposable {
     engine.checkOpen();
     warnOfSeconds(engine.logger, "work", { heartbeatTimeoutMs });
     this.#engine = engine;
-    this.#queue = queue;
+    this.#queues = queues;
     this.#handler = handler;
     this.#runner = {
       engine,
@@ -171,12 +180,13 @@ export class Worker implements AsyncDisposable {
     const [engine, { signal }] = [this.#engine, this.#stopping];
     try {
       await engine.run(signal, Infinity, (it) =>
-        engine.takes.run((ms) => this.#take(free, ms, it), Infinity, `queue ${this.#queue}`, it),
+        engine.takes.run((ms) => this.#take(free, ms, it), Infinity, this.#queues.label, it),
       );
     } catch (error) {
       if (signal.aborted) return;
-      if (!engine.isTransient(error)) throw error;
-      engine.logger.warn(`failed to claim jobs of ${JSON.stringify(this.#queue)}; retrying: ${describe(error)}`);
+      const isTooOld = this.#queues.hasSeveral && hasReason(error, "UPGRADE_UNFINISHED");
+      if (isTooOld || !engine.isTransient(error)) throw error;
+      engine.logger.warn(`failed to claim jobs of ${this.#queues.label}; retrying: ${describe(error)}`);
       await pause(500, signal);
     }
   }
@@ -184,7 +194,7 @@ export class Worker implements AsyncDisposable {
   async #take(free: number, waitMs: number, signal: AbortSignal): Promise<void> {
     const session = await this.#engine.session(signal);
     const body = {
-      queue: this.#queue,
+      ...this.#queues.field,
       max: Math.min(free, this.#takeMax),
       timeout_ms: this.#runner.heartbeatTimeoutMs,
     };
@@ -193,6 +203,8 @@ export class Worker implements AsyncDisposable {
       undo: (request) => withdraw(session, body, request),
     });
     if (jobs.length === 0 && waitMs === 0) throw new WaitTimeout("no job is ready");
+    const last = jobs.at(-1);
+    if (last) this.#queues.endTurn(last.job.queue);
     await this.#startAll(session, jobs, signal);
   }
 

@@ -74,14 +74,14 @@ async function disturbWorker(t: TestContext, program: Program): Promise<void> {
 test("the examples of the README and the reference are short", () => {
   assert.deepEqual(
     own.map((it) => it.code.trim().split("\n").length <= 15),
-    Array(9).fill(true),
+    Array(10).fill(true),
   );
 });
 
 test("the examples without a loop run, and exit by themselves", async (t) => {
   const programs = own.filter((it) => !it.code.includes("SIGTERM")).map((it) => cluster.node(t, it.code, AS_TEST));
   for (const program of programs) await program.succeeded();
-  const [lock, progress, timestamps, testing, tasks] = programs.map((it) => it.output);
+  const [lock, progress, _webhooks, timestamps, testing, tasks] = programs.map((it) => it.output);
   assert.match(lock, /^deploying with token \d+n\n$/);
   assert.match(progress, /^CLAIMED \{ done: \d+, total: 30 \}$/m);
   assert.match(progress, /\nrows.csv\n$/);

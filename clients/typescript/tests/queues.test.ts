@@ -164,11 +164,13 @@ test("a stop that races with a take leaves no job claimed", async (t) => {
 
 test("settings change one by one, and statistics count the jobs", async (t) => {
   const queue = cluster.connect(t).queue("settings");
-  const none = { ready: 0, delayed: 0, blocked: 0, claimed: 0, retrying: 0, dead: 0, held: 0, haltedGroups: 0 };
+  const noGroups = { haltedGroups: 0, pausedGroups: 0, rateLimitedGroups: 0 };
+  const none = { ready: 0, delayed: 0, blocked: 0, claimed: 0, retrying: 0, dead: 0, held: 0, ...noGroups };
   assert.deepEqual([await queue.settings(), await queue.stats()], [undefined, none]);
   const retries = { attempts: 3, backoffMs: 200, maxBackoffMs: 9000, jitterPercent: 10, attemptTimeoutMs: 7000 };
   const space = { maxJobs: 50, maxBytes: 2 ** 33, maxWaitingMs: LONG, keepDeadMs: LONG + 1, keepResultMs: 8000 };
-  const pace = { paused: true, concurrency: 4, rate: 5, ratePeriodMs: 6000, burst: 2 };
+  const groupRate = { groupRate: 7, groupRatePeriodMs: 8000, groupBurst: 3 };
+  const pace = { paused: true, concurrency: 4, rate: 5, ratePeriodMs: 6000, burst: 2, ...groupRate };
   const ordering = { haltOnDead: false, groupConcurrency: 1, fair: true, unordered: false };
   for (const settings of [retries, space, pace, ordering]) await queue.configure(settings);
   assert.deepEqual(await queue.settings(), { ...retries, ...space, ...pace, ...ordering });

@@ -27,7 +27,8 @@ test("a status follows a job from its put to its result", async (t) => {
   const [queue, gate] = [cluster.connect(t).queue("life"), new AbortController()];
   const ref = queue.job(await queue.put("", { group: "ann", key: "k", keepResultMs }));
   const ready = await ref.status();
-  const own = { number: ref.number, group: "ann", key: "k", error: "", enqueuedAt: ready?.enqueuedAt };
+  const group = { group: "ann", groupInfo: undefined };
+  const own = { number: ref.number, ...group, key: "k", error: "", enqueuedAt: ready?.enqueuedAt };
   const unset = { progress: undefined, startedAt: undefined, finishedAt: undefined };
   assert.deepEqual(ready, { ...own, status: "READY", attempts: 0, snoozes: 0, ...unset });
   assert.ok(Math.abs(Number(own.enqueuedAt) - Date.now()) < LONG);
