@@ -50,6 +50,7 @@ const TONES = new Map([
   ["restored", "warning"],
   ["expired", "warning"],
   ["paused", "warning"],
+  ["group_paused", "warning"],
   ["died", "danger"],
   ["forced", "danger"],
   ["lost", "danger"],
@@ -64,8 +65,11 @@ const actionOf = (it) => (isOutcomeUnknown(it) ? "unknown" : it.action);
 /** @type {(event: Event) => Tone} */
 export const toneOf = (it) => TONES.get(actionOf(it)) ?? "neutral";
 
+/** @type {(event: Event) => string} */
+const labelOf = (it) => actionOf(it).replaceAll("_", " ");
+
 /** @type {(event: Event) => View} */
-export const actionBadge = (it) => badge(toneOf(it), actionOf(it));
+export const actionBadge = (it) => badge(toneOf(it), labelOf(it));
 
 /** @type {(event: Event) => View} */
 export const unknownPart = ({ unknown }) => unknown && html`<div class="muted">Unknown ${interval(unknown)}</div>`;
@@ -115,11 +119,13 @@ export const eventTable = ({ events, now_ms }, { hasSubject = true } = {}) => {
   ]);
 };
 
-/** The summary, without a first word that the badge already shows. @type {(event: Event) => string} */
+/** The summary, without the first words that the badge already shows. @type {(event: Event) => string} */
 const afterAction = (it) => {
-  const [, word, rest] = /^(\w+)(?:[:;]? (.*))?$/s.exec(it.summary) ?? [];
+  const label = labelOf(it);
   // That of a session begins with its name.
-  return word === actionOf(it) && it.subject !== "SESSION" ? (rest ?? "") : it.summary;
+  if (it.subject === "SESSION" || !it.summary.startsWith(label)) return it.summary;
+  const rest = /^(?:[:;]? (.*))?$/s.exec(it.summary.slice(label.length));
+  return rest ? (rest[1] ?? "") : it.summary;
 };
 
 /** @type {(event: Event) => View} */

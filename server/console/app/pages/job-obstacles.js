@@ -1,9 +1,10 @@
-// Why a job does not run: a dead job in its group, an unfinished batch, another job of its group, or lost workers.
+// Why a job does not run: its group's pause or rate, another job of its group, an unfinished batch, or lost workers.
 
 import { ApiError, call } from "../api.js";
 import { html } from "../html.js";
-import { count, counted } from "../text/format.js";
+import { count, counted, duration } from "../text/format.js";
 import { link, name } from "../widgets/basics.js";
+import { groupButton, pauseText, rateText } from "./group.js";
 
 /** Each batch costs a call per update. This many cover all that one job can await. */
 const BATCHES_MAX = 16;
@@ -26,9 +27,12 @@ const loadBatch = (batch) =>
 
 /** For a job's page. @type {(info: Api<"JobInfo">, batches: Batches) => Finding[]} */
 export const obstacles = (info, batches) =>
-  [inGroup(info), ...info.held_for.map((batch) => held(batch, batches.get(batch))), suspicion(info)].filter(
-    (it) => it !== undefined,
-  );
+  [
+    groupWait(info),
+    inGroup(info),
+    ...info.held_for.map((batch) => held(batch, batches.get(batch))),
+    suspicion(info),
+  ].filter((it) => it !== undefined);
 
 /** The first obstacle, for a job's row. @type {(info: Api<"JobInfo">, batches: Batches) => View} */
 export const obstacleSummary = (info, batches) => {
@@ -38,6 +42,19 @@ export const obstacleSummary = (info, batches) => {
 
 /** @type {(number: string) => View} */
 const jobLink = (number) => link("job", { number }, `job ${number}`);
+
+/** @type {(info: Api<"JobInfo">) => Finding | undefined} */
+const groupWait = ({ group_info: group, job }) => {
+  if (!group) return undefined;
+  const backlog = html`The group ${name(group.name)} has ${counted(group.waiting, "waiting job")}.`;
+  if (group.paused) {
+    const title = `Its group is paused ${pauseText(group)}`;
+    return { id: "paused", tone: "warning", title, detail: backlog, fix: groupButton(job.queue, group) };
+  }
+  // After a change of the queue's rate, a group briefly keeps the old one.
+  const title = `Its group is at its rate${group.effective_rate ? ` of ${rateText(group.effective_rate)}` : ""}`;
+  return { tone: "info", title, detail: [backlog, ` The next may start in ${duration(group.left_ms ?? 0)}.`] };
+};
 
 /** @type {(info: Api<"JobInfo">) => Finding | undefined} */
 const inGroup = ({ number, halted_by, behind, job }) => {

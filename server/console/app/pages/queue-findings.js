@@ -20,7 +20,7 @@ const sizeOf = (it) => unfinishedCount(it) + Number(it.done);
 
 /** The worst comes first. @type {(queue: Api<"QueueInfo">) => QueueFinding[]} */
 export const queueFindings = (queue) =>
-  [fullness(queue), halts(queue), delivery(queue), deaths(queue), failures(queue), holds(queue)].filter(
+  [fullness(queue), halts(queue), delivery(queue), deaths(queue), pauses(queue), failures(queue), holds(queue)].filter(
     (it) => it !== undefined,
   );
 
@@ -54,6 +54,34 @@ const halts = (queue) => {
   return finding(queue, "halted", "danger", title, detail, showJobs(queue, "dead"));
 };
 
+/** Members before 0.1.7 do not count them. @type {(queue: Api<"QueueInfo">) => number} */
+const pausedGroups = ({ paused_groups = "0" }) => Number(paused_groups);
+
+/** @type {(queue: Api<"QueueInfo">, paused?: "yes") => View} */
+const showGroups = ({ name }, paused) =>
+  html`<a class="button" href=${href("queue", { name, state: "groups", paused })}>Show groups</a>`;
+
+/** It is no warning, since among many tenants one is always paused. @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
+const pauses = (queue) => {
+  if (pausedGroups(queue) === 0) return undefined;
+  const title = `has ${counted(pausedGroups(queue), "paused group")}`;
+  const detail = "A paused group starts no job until its pause ends or you resume it. Its jobs count as blocked.";
+  return finding(queue, "groups paused", "info", title, detail, showGroups(queue, "yes"));
+};
+
+/** For a queue whose ready jobs all wait for a rate. @type {(queue: Api<"QueueInfo">, backlog: string) => QueueFinding} */
+const rates = (queue, backlog) => {
+  const { ready, rate_limited_groups = "0", policy } = queue;
+  // Each group that waits for its rate has one job that counts as ready.
+  if (Number(ready) > Number(rate_limited_groups)) {
+    const title = `may start only ${counted(policy.rate_max, "job")} per ${duration(policy.rate_period_ms)}`;
+    return finding(queue, "rate-limited", "info", title, backlog);
+  }
+  const title = `has ${counted(rate_limited_groups, "rate-limited group")}`;
+  const detail = "The next job of such a group starts as soon as the group's rate allows.";
+  return finding(queue, "rate-limited", "info", title, detail, showGroups(queue));
+};
+
 /** @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
 const holds = (queue) => {
   if (queue.held === "0" || queue.ready !== "0" || queue.claimed !== "0") return undefined;
@@ -65,7 +93,7 @@ const holds = (queue) => {
 const delivery = (queue) => {
   const waited = Number(queue.oldest_ready_ms ?? 0);
   const backlog = `${counted(queue.ready, "job")} ready${waited ? `, the oldest for ${duration(waited)}` : ""}.`;
-  const { concurrency_max, rate_max, rate_period_ms } = queue.policy;
+  const { concurrency_max } = queue.policy;
   if (queue.settings.paused) {
     return finding(
       queue,
@@ -79,15 +107,7 @@ const delivery = (queue) => {
   if (queue.at_concurrency_limit) {
     return finding(queue, "at its limit", "info", `may run only ${counted(concurrency_max, "job")} at a time`, backlog);
   }
-  if (queue.at_rate_limit) {
-    return finding(
-      queue,
-      "rate-limited",
-      "info",
-      `may start only ${counted(rate_max, "job")} per ${duration(rate_period_ms)}`,
-      backlog,
-    );
-  }
+  if (queue.at_rate_limit) return rates(queue, backlog);
   if (waited > UNATTENDED_MS && queue.claimed === "0" && queue.waiting === "0") {
     const start = html`${backlog} Start one: <code>conclave queue work ${quoted(queue.name.length > 60 ? "NAME" : visible(queue.name))} -- COMMAND</code>`;
     return finding(queue, "no worker", "warning", "has no worker", start);
@@ -109,7 +129,7 @@ const delivery = (queue) => {
   }
   // A held job counts as blocked unless it is delayed, so this is a lower bound.
   const inGroups = Number(queue.blocked) - Number(queue.held);
-  if (inGroups > 0 && queue.ready === "0" && queue.halted_groups === "0") {
+  if (inGroups > 0 && queue.ready === "0" && queue.halted_groups === "0" && pausedGroups(queue) === 0) {
     const detail = queue.unordered
       ? "A group runs only a limited number of jobs at a time."
       : "A group's jobs run in order, so one that runs or awaits a retry holds up the rest.";

@@ -2,17 +2,19 @@ import { mayWrite } from "../access.js";
 import { call } from "../api.js";
 import { html, nothing } from "../html.js";
 import { now } from "../member.js";
-import { changed } from "../route.js";
+import { changed, href } from "../route.js";
 import { count, counted, duration, quoted, rounded, size } from "../text/format.js";
 import { button, link, name } from "../widgets/basics.js";
 import { chart } from "../widgets/chart.js";
 import { card, columns, empty, facts, findings, header, pager, panel } from "../widgets/layout.js";
 import { findForm } from "./find.js";
+import { rateText } from "./group.js";
 import { loadBatches } from "./job-obstacles.js";
 import { jobTable } from "./job-table.js";
 import { pause, purge, putJob } from "./queue-actions.js";
 import { changesView, loadChanges } from "./queue-changes.js";
 import { queueFindings } from "./queue-findings.js";
+import { GroupList, groupsView, hasGroupCalls } from "./queue-groups.js";
 import { finishedCount, loadFinished, loadJobs, loadUnfinished, STATES, unfinishedCount } from "./queue-jobs.js";
 import { follow, remember, samplesOf } from "./queue-samples.js";
 import { orderingText } from "./queues.js";
@@ -26,11 +28,12 @@ const OMISSIONS = {
   unfinished: "Some unfinished jobs are not listed here. Use the other tabs, or search for a group.",
 };
 
-/** @type {Page<{info?: Api<"QueueInfo">, state: string, list: JobList, nowMs: number, batches: Batches, changes?: import("./events.js").Events}>} */
+/** @type {Page<{info?: Api<"QueueInfo">, state: string, list: JobList, groups?: GroupList, nowMs: number, batches: Batches, changes?: import("./events.js").Events}>} */
 export const queue = {
   section: "queues",
   title: (params) => params.name ?? "Queue",
-  async load({ name: queue, state, after }) {
+  async load(params, previous) {
+    const { name: queue, after } = params;
     if (!queue) throw new Error("the URL names no queue");
     const [{ queues }, changes] = await Promise.all([
       call("queue/list", { queue, with_idle: true }),
@@ -39,11 +42,12 @@ export const queue = {
     remember(queues);
     follow(queue);
     const [info] = queues;
-    state ??= info && info.done !== "0" ? "unfinished" : "all";
+    const state = params.state ?? (info && info.done !== "0" ? "unfinished" : "all");
+    const groups = state === "groups" ? (previous?.groups ?? new GroupList(params)) : undefined;
     const list = await loadTab(queue, info, state, after);
-    return { info, state, list, nowMs: now(), changes, batches: await loadBatches(list.jobs) };
+    return { info, state, list, groups, nowMs: now(), changes, batches: await loadBatches(list.jobs) };
   },
-  view({ info, state, list, nowMs, batches, changes }, { name: id = "" }) {
+  view({ info, state, list, groups, nowMs, batches, changes }, { name: id = "" }) {
     const controls = info && [
       info.settings.paused ? undefined : button("Pause", () => pause(id)),
       button("Purge", () => purge(info), { kind: "risky" }),
@@ -64,9 +68,8 @@ export const queue = {
     return [
       heading,
       findings(queueFindings(info)),
-      charts(id),
-      panel(findForm({ name: id, finished: state === "finished" ? "yes" : undefined })),
-      panel([tabs(info, state), jobList(list, state, nowMs, batches)]),
+      !groups && [charts(id), panel(findForm({ name: id, finished: state === "finished" ? "yes" : undefined }))],
+      panel([tabs(info, state), groups ? groupsView(groups) : jobList(list, state, nowMs, batches)]),
       pager(next),
       changesView(id, changes),
       card("Settings", settings(info)),
@@ -75,7 +78,8 @@ export const queue = {
 };
 
 /** @type {(queue: string, info: Api<"QueueInfo"> | undefined, state: string, after?: string) => Promise<JobList>} */
-const loadTab = (queue, info, state, after) => {
+const loadTab = async (queue, info, state, after) => {
+  if (state === "groups") return { jobs: [], more: false };
   if (state === "finished") return loadFinished(queue, after);
   return state === "unfinished" && info ? loadUnfinished(info) : loadJobs(queue, state, after);
 };
@@ -106,9 +110,9 @@ const charts = (id) => {
 
 /** @type {(info: Api<"QueueInfo">, current: string) => View} */
 const tabs = (info, current) => {
-  /** @type {(state: string, label: string, jobs: number | string) => View} */
+  /** @type {(state: string, label: string, jobs?: number | string) => View} */
   const tab = (state, label, jobs) =>
-    html`<a href=${changed({ state: state === "unfinished" ? undefined : state, after: undefined })} aria-current=${state === current ? "page" : nothing}>${label} <span>${count(jobs)}</span></a>`;
+    html`<a href=${href("queue", { name: info.name, state: state === "unfinished" ? undefined : state })} aria-current=${state === current ? "page" : nothing}>${label} ${jobs !== undefined && html`<span>${count(jobs)}</span>`}</a>`;
   const finished = finishedCount(info);
   // The list of all jobs has only those finished ones that keep their keys.
   const all = finished > 0 && info.done === "0" ? "Unfinished" : "All";
@@ -118,6 +122,7 @@ const tabs = (info, current) => {
       ${tab("all", all, unfinishedCount(info) + Number(info.done))}
       ${STATES.map(([state, label, field]) => tab(state, label, info[field]))}
       ${(finished > 0 || current === "finished") && tab("finished", "Finished", finished)}
+      ${hasGroupCalls() && tab("groups", "Groups")}
     </nav>`;
 };
 
@@ -145,7 +150,9 @@ const settings = (info) => {
     ["Attempt timeout", time(policy.attempt_timeout_ms)],
     ["Results kept for", time(policy.result_kept_ms)],
     ["Concurrency limit", policy.concurrency_max > 0 && count(policy.concurrency_max)],
-    ["Rate limit", policy.rate_max > 0 && `${count(policy.rate_max)} per ${duration(policy.rate_period_ms)}`],
+    ["Rate limit", policy.rate_max > 0 && rateText(policy)],
+    // Members before 0.1.7 do not send it.
+    ["Rate limit of each group", info.group_rate?.rate_max > 0 && rateText(info.group_rate)],
     ["Jobs die after waiting", time(settings.waiting_ms_max)],
     ["Ordering", orderingText(info)],
     ["Halted", halted_groups !== "0" && counted(halted_groups, "group")],

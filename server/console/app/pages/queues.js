@@ -84,9 +84,10 @@ const state = (queue) => {
 };
 
 /** @type {(queue: Api<"QueueInfo">) => View} */
-const stopped = ({ halted_groups, blocked, held, suspects }) => [
+const stopped = ({ halted_groups, paused_groups, blocked, held, suspects }) => [
   remark(Number(suspects) > 0 && counted(suspects, "suspect")),
   remark(halted_groups !== "0" && counted(halted_groups, "halted group")),
+  remark(Number(paused_groups) > 0 && counted(paused_groups, "paused group")),
   remark(Number(blocked) > Number(held) && counted(blocked, "blocked job")),
   remark(held !== "0" && counted(held, "held job")),
 ];
