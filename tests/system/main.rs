@@ -38,12 +38,16 @@ mod jobs {
     mod backlog;
     mod claims;
     mod command;
+    mod groups;
+    mod groups_commands;
+    mod groups_upgrade;
     mod merging;
     mod ordering;
     mod ordering_recovery;
     mod policies;
     mod progress;
     mod search_and_delete;
+    mod several_queues;
     mod status;
     mod status_commands;
     mod status_upgrade;
