@@ -255,6 +255,21 @@ plants! {
     CountASnoozeOfZero "count-a-snooze-of-zero" 1,
     FindAKeptJobTwice "find-a-kept-job-twice" 1,
     ShortenTheWaitAfterATimeout "shorten-the-wait-after-a-timeout" 1,
+    ForgetTheRateOfAnEmptyGroup "forget-the-rate-of-an-empty-group" 1,
+    ExceedTheBurstOfAGroup "exceed-the-burst-of-a-group" 1,
+    RefillAtAChangeOfRate "refill-at-a-change-of-rate" 1,
+    KeepTheOldGroupRate "keep-the-old-group-rate" 1,
+    PreferTheRateOfTheQueue "prefer-the-rate-of-the-queue" 1,
+    ShortenAPause "shorten-a-pause" 1,
+    SnoozeOnlyTheJob "snooze-only-the-job" 1,
+    ExceedAnOwnConcurrency "exceed-an-own-concurrency" 1,
+    WaitForAFullBucket "wait-for-a-full-bucket" 1,
+    KeepAnIdleRecord "keep-an-idle-record" 1,
+    ReserveNothingForGroups "reserve-nothing-for-groups" 1,
+    WaitOnlyInTheFirstQueue "wait-only-in-the-first-queue" 1,
+    ParkOnlyTheFirstQueue "park-only-the-first-queue" 1,
+    ServeAWaitTwice "serve-a-wait-twice" 1,
+    CountSuspectsPerQueue "count-suspects-per-queue" 1,
 }
 
 /// The planted bugs of payloads.

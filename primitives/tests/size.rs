@@ -17,8 +17,8 @@ use conclave_core::{
 use conclave_primitives::{Coordinator, coordinator, queue};
 use conclave_proto::internal::{
     Command, Compact, DeleteRange, Entry, JobClaim, JobNack, LockAcquire, LockRelease, NewJob,
-    OpenSession, Operation, Origin, Put, QueueCommand, QueueFinish, QueuePut, QueueTake, Request,
-    Stamp, Txn, command::Body, operation::Operation as Kind,
+    OpenSession, Operation, Origin, Put, QueueCommand, QueueConfigureGroup, QueueFinish, QueuePut,
+    QueueTake, Request, Stamp, Txn, command::Body, operation::Operation as Kind,
     primitive_command::Contention as Primitive, queue_command,
 };
 use prost::Message as _;
@@ -287,12 +287,43 @@ fn failed(mut made: Fixture) -> Fixture {
     }
 }
 
+/// Groups without jobs, each with a pause and so with a record and a timer.
+fn paused_groups() -> Fixture {
+    let mut made = Fixture::new();
+    made.run((0..20_000).map(|number| {
+        of_queue(queue_command::Command::ConfigureGroup(
+            QueueConfigureGroup {
+                queue: "q".to_owned(),
+                group: format!("customer-{number}"),
+                paused: Some(true),
+                pause_ms: Some(60_000),
+                ..QueueConfigureGroup::default()
+            },
+        ))
+    }));
+    made
+}
+
+/// Waits for a hundred queues each. This many of them name the same ones.
+fn waits_for_queues(alike: usize) -> Fixture {
+    let mut made = Fixture::new();
+    made.run((0..200).map(|wait| {
+        let name = |at| format!("queue-{:08}-{at:05}", wait / alike);
+        of_queue(queue_command::Command::Take(QueueTake {
+            queue: name(0),
+            more_queues: (1..100).map(name).collect(),
+            ..QueueTake::default()
+        }))
+    }));
+    made
+}
+
 #[test]
 #[expect(clippy::print_stdout, reason = "the sizing page quotes these figures")]
 #[ignore = ".ci/run models"]
 fn the_reported_state_size_is_close_to_the_allocated_memory() {
     type Make = fn() -> Fixture;
-    let mixes: [(&str, Make); 14] = [
+    let mixes: [(&str, Make); 17] = [
         ("plain keys", plain_keys),
         ("versions of few keys", versions_of_few_keys),
         ("shortened values", shortened_values),
@@ -309,6 +340,9 @@ fn the_reported_state_size_is_close_to_the_allocated_memory() {
         ("failed groups", || {
             failed(jobs(|at| ("q".into(), at.to_string())))
         }),
+        ("paused groups", paused_groups),
+        ("waits for the same queues", || waits_for_queues(200)),
+        ("waits for different queues", || waits_for_queues(1)),
         ("queues", || jobs(|at| (at.to_string(), String::new()))),
         ("queues with a group", || {
             jobs(|at| (at.to_string(), "g".into()))

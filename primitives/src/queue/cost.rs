@@ -20,7 +20,7 @@ pub(super) const SCHEDULE_BYTES: u64 = 1_024;
 /// The record of a request that waits for jobs.
 pub(super) const WAIT_BYTES: u64 = 512;
 /// The entry of a wait for several queues in one of them, without the queue's name.
-const WAIT_ENTRY_BYTES: u64 = 32;
+pub(super) const WAIT_ENTRY_BYTES: u64 = 32;
 /// A job's record, without its value.
 pub(super) const JOB_BYTES: u64 = RECORD_OVERHEAD_BYTES + JOBS.len() as u64 + 8;
 /// The start of an error text, for which there is always space.

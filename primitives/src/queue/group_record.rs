@@ -20,7 +20,7 @@
 //! the rate that its bucket was computed for, and the change makes all of them due; see
 //! [`Groups`](super::index::groups::Groups).
 
-use conclave_core::ids::LogTime;
+use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::{GroupRate, JobGroup, Queue};
 
 use super::rate::{Bucket, Level};
@@ -30,7 +30,11 @@ pub(super) const UNTIL_RESUMED: LogTime = LogTime::MAX;
 
 /// The rate that applies to a group: its own, or else that of its queue's settings.
 pub(super) fn rate(record: &JobGroup, settings: Option<&Queue>) -> Option<GroupRate> {
-    record.rate.or_else(|| settings?.group_rate)
+    planted!(
+        PreferTheRateOfTheQueue,
+        settings?.group_rate.or(record.rate),
+        record.rate.or_else(|| settings?.group_rate)
+    )
 }
 
 /// The group's token bucket. Until it is full again, that has the rate which the record names.
@@ -51,12 +55,13 @@ pub(super) fn updated(
     let level = level.map(|(level, bucket)| level.converted(bucket));
     let level = level.filter(|level| !level.is_full());
     let paused_until = Some(record.paused_until_ms).filter(|until| *until > now);
-    if level.is_none() && paused_until.is_none() && !has_own_limits(&record) {
+    let is_idle = level.is_none() && paused_until.is_none() && !has_own_limits(&record);
+    if is_idle && !planted!(KeepAnIdleRecord) {
         return None;
     }
     let pause_end = paused_until.filter(|until| *until != UNTIL_RESUMED);
     let bucket_change = level.map(|level| match level.tokens() {
-        0 => level.next_token(),
+        0 if !planted!(WaitForAFullBucket) => level.next_token(),
         _ => level.full_at(),
     });
     let rate_change = settings.and_then(|settings| settings.group_rate_change);

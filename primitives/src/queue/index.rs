@@ -379,8 +379,9 @@ impl Index {
         let queues = self.queues.footprint();
         let batches = self.batches.len() as u64 * cost::BATCH_BYTES;
         let schedules = self.reached.len() as u64 * cost::SCHEDULE_BYTES;
+        let waits = self.waits.uncounted_bytes();
         Footprint {
-            uncounted_bytes: queues.uncounted_bytes + batches + schedules,
+            uncounted_bytes: queues.uncounted_bytes + batches + schedules + waits,
             job_bytes: queues.job_bytes + self.results.bytes() + self.progress.bytes(),
             batch_bytes: self.batches.record_bytes,
             payload_bytes: queues.payload_bytes,

@@ -147,6 +147,9 @@ impl Level {
 
     /// The level under another limit. Spent tokens stay spent, up to the new burst.
     pub(super) fn converted(self, new: Bucket) -> Self {
+        if planted!(RefillAtAChangeOfRate) && new.token_ns != self.token_ns {
+            return new.full(self.now_ns / NS_PER_MS);
+        }
         let missing_ns = u128::from(self.full_at_ns - self.now_ns);
         let scaled = missing_ns * u128::from(new.token_ns) / u128::from(self.token_ns);
         let empty_ns = new.token_ns.saturating_mul(new.burst.into());

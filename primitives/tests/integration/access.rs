@@ -9,14 +9,15 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{
     AddUser, AttachSession, Caller, ChangeAuth, CloseSession, CounterCommand, CounterWait,
-    GrantLease, Guard, GuardedWrite, LockAcquire, LockAcquireSet, LockRelease, LockSpec,
-    OpenSession, Permission, Put, QueueCommand, QueueTake, RaiseApplyVersion, Request, RevokeLease,
-    RolePermission, SequenceCommand, SequenceNext, UserRole, WithdrawRequest, change_auth::Change,
-    command::Body, counter_command, guarded_write::Write, permission::Kind,
-    primitive_command::Contention, queue_command, sequence_command,
+    GrantLease, Guard, GuardedWrite, JobClaim, JobSnooze, LockAcquire, LockAcquireSet, LockRelease,
+    LockSpec, OpenSession, Permission, Put, QueueCommand, QueueFinish, QueueTake,
+    RaiseApplyVersion, Request, RevokeLease, RolePermission, SequenceCommand, SequenceNext,
+    UserRole, WithdrawRequest, change_auth::Change, command::Body, counter_command,
+    guarded_write::Write, permission::Kind, primitive_command::Contention, queue_command,
+    sequence_command,
 };
 
-use crate::harness::Driver;
+use crate::{harness::Driver, space::job};
 
 const SECRET: Bytes = Bytes::from_static(&[7; 16]);
 
@@ -284,6 +285,77 @@ fn a_session_releases_its_lock_without_permission_from_version_5() {
             ..LockRelease::default()
         }));
         assert_eq!(is_denied(&mut driver, "other", release), version == 4);
+    }
+}
+
+#[test]
+fn a_session_snoozes_its_job_without_permission_but_not_the_group() {
+    let mut driver = Driver::at_version(10);
+    driver.try_put(job("q", 0)).unwrap();
+    enable_auth(&mut driver);
+    let open = Body::OpenSession(OpenSession {
+        ttl_ms: 60_000,
+        secret: SECRET,
+        ..OpenSession::default()
+    });
+    assert!(!is_denied(&mut driver, "other", open));
+    let (session, _) = driver.state.sessions().iter().next().unwrap();
+    let in_session = |queue_command| {
+        command(QueueCommand {
+            session_id: session.0,
+            request: None,
+            command: Some(queue_command),
+        })
+    };
+    let take = queue_command::Command::Take(QueueTake {
+        queue: "q".into(),
+        ..QueueTake::default()
+    });
+    assert!(!is_denied(&mut driver, "root", in_session(take)));
+    let claim = JobClaim {
+        number: 1,
+        token: driver.state.keyspace().revision(),
+        ..JobClaim::default()
+    };
+    for group in [true, false] {
+        let finish = queue_command::Command::Finish(QueueFinish {
+            snoozes: vec![JobSnooze {
+                claim: Some(claim),
+                group,
+                ..JobSnooze::default()
+            }],
+            ..QueueFinish::default()
+        });
+        assert_eq!(is_denied(&mut driver, "other", in_session(finish)), group);
+    }
+}
+
+#[test]
+fn a_take_needs_permission_for_all_of_its_queues() {
+    let mut driver = Driver::at_version(10);
+    enable_auth(&mut driver);
+    let permission = Some(Permission {
+        kind: Kind::Readwrite.into(),
+        key: "_conclave/queue/a".into(),
+        end: "_conclave/queue/b".into(),
+    });
+    let role = "a".into();
+    let change = Some(Change::GrantPermission(RolePermission { role, permission }));
+    assert!(!is_denied(
+        &mut driver,
+        "root",
+        Body::ChangeAuth(ChangeAuth { change })
+    ));
+    for (second, is_forbidden) in [("a2", false), ("b", true)] {
+        let take = command(QueueCommand {
+            command: Some(queue_command::Command::Take(QueueTake {
+                queue: "a1".into(),
+                more_queues: vec![second.into()],
+                ..QueueTake::default()
+            })),
+            ..QueueCommand::default()
+        });
+        assert_eq!(is_denied(&mut driver, "a", take), is_forbidden);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the suspects of apply version 8, and of the events of claims. The model in `queues` covers who gets which job.
 
+mod several_queues;
 mod suspects;
 
 use conclave_core::{

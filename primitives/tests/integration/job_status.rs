@@ -122,6 +122,7 @@ impl Driver {
             claim: Some(claim),
             delay_ms,
             is_undelivered,
+            group: false,
         };
         self.report(QueueFinish {
             snoozes: vec![snooze],

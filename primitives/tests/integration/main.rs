@@ -10,6 +10,7 @@ mod claims;
 mod counters;
 mod crowds;
 mod elections;
+mod groups;
 mod harness;
 mod history;
 mod job_status;

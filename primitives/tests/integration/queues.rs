@@ -555,9 +555,7 @@ impl World {
             max: max as u32,
             wait_ms,
             timeout_ms,
-            tag: 0,
-            has_suspect: false,
-            held: None,
+            ..QueueTake::default()
         });
         let id = self.sessions[session];
         let (free, tokens) = self.allowed(queue);

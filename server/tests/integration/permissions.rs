@@ -280,6 +280,16 @@ const CALLS: &[(&str, &str, Outcomes)] = &[
     ),
     ("conclave.v1.Queue/List", r#"{"queue":"NAME"}"#, BY_NAME),
     ("conclave.v1.Queue/Show", r#"{"queue":"NAME"}"#, BY_NAME),
+    (
+        "conclave.v1.Queue/ListGroups",
+        r#"{"queue":"NAME"}"#,
+        BY_NAME,
+    ),
+    (
+        "conclave.v1.Queue/ConfigureGroup",
+        r#"{"queue":"NAME","group":"g","paused":false}"#,
+        BY_NAME,
+    ),
     ("conclave.v1.Queue/Rank", r#"{"numbers":["JOB"]}"#, OWNER),
     ("conclave.v1.Queue/ShowBatch", r#"{"name":"NAME"}"#, BY_NAME),
     (

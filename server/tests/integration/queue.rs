@@ -1,5 +1,6 @@
 //! Tests of job queues over gRPC.
 
+mod groups;
 mod status;
 
 use std::time::Duration;

@@ -11,6 +11,7 @@ use conclave_core::{
     ids::{LogTime, Revision, SessionId},
     limits,
     machine::{Outcome, WaiterId},
+    planted,
 };
 use conclave_proto::internal::{
     HeldJobs, Job, JobState, JobWaiter, QueueTake,
@@ -128,7 +129,7 @@ impl Commands<'_, '_> {
         let now = self.context.now();
         let wait = JobWaiter {
             queue: take.queue,
-            more_queues: take.more_queues,
+            more_queues: planted!(WaitOnlyInTheFirstQueue, Vec::new(), take.more_queues),
             max: take.max,
             timeout_ms: take.timeout_ms,
             request: if request == 0 { take.tag } else { request },
@@ -179,7 +180,9 @@ impl Commands<'_, '_> {
             return None;
         }
         let taken = self.end_claims(claims, named(&waiter.queue, &waiter.more_queues));
-        self.context.records.delete(&wait.key);
+        if !(planted!(ServeAWaitTwice) && queue != waiter.queue) {
+            self.context.records.delete(&wait.key);
+        }
         Some(taken)
     }
 
@@ -222,6 +225,9 @@ impl Commands<'_, '_> {
         if queue.ready().is_empty() || queue.is_paused() || claims.has_visited(&queue.name) {
             return true;
         }
+        if planted!(CountSuspectsPerQueue) {
+            claims.load = self.begin_claims(claims.taker).load;
+        }
         // Only the turns of a fair queue need the newest job number.
         let newest = queue.ordering().fair().then(|| self.newest()).unwrap_or(0);
         let token = self.context.records.revision();
@@ -237,7 +243,7 @@ impl Commands<'_, '_> {
         #[cfg(feature = "plants")]
         let ready = {
             let mut ready: Vec<_> = ready.collect();
-            if conclave_core::planted!(TakeTheNewestJob) {
+            if planted!(TakeTheNewestJob) {
                 ready.reverse();
             }
             ready.into_iter()

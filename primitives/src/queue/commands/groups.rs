@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use conclave_core::{keyspace::KeyRange, limits};
+use conclave_core::{keyspace::KeyRange, limits, planted};
 use conclave_proto::internal::{JobGroup, QueueConfigureGroup};
 
 use super::{Commands, after};
@@ -56,6 +56,7 @@ impl Commands<'_, '_> {
             (None, _) | (Some(true), Some(0)) => before,
             (Some(false), _) => 0,
             (Some(true), None) => UNTIL_RESUMED,
+            (Some(true), Some(ms)) if planted!(ShortenAPause) => after(self.context.now(), ms),
             (Some(true), Some(ms)) => before.max(after(self.context.now(), ms)),
         }
     }
@@ -98,6 +99,11 @@ impl Commands<'_, '_> {
         }
         let now = self.context.now();
         for (group, tokens) in starts {
+            if planted!(ForgetTheRateOfAnEmptyGroup)
+                && queue.group(group).is_some_and(|it| it.len() == tokens)
+            {
+                continue;
+            }
             let mut record = self.group_record(&queue.name, group).unwrap_or_default();
             if let Some(level) = group_record::level(&record, queue.settings.as_ref(), now) {
                 record.bucket = Some(level.after_spending(tokens).to_stored());

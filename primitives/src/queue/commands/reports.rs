@@ -215,6 +215,7 @@ impl Commands<'_, '_> {
         }
         let mut delay_ms = planted!(WakeASnoozedJob, 0, snooze_ms);
         if snooze.group
+            && !planted!(SnoozeOnlyTheJob)
             && let Some(job) = self.index.entry(number)
             && self.pause_for_snooze(job, snooze_ms, growth)
         {

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, iter};
 
-use conclave_core::ids::LogTime;
+use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::job_state::Turn;
 
 use super::{
@@ -89,7 +89,7 @@ pub(in crate::queue) fn picks<'a>(
 
 /// How many jobs of a group its rate allows to start.
 fn tokens(queue: &QueueIndex, group: &Group, now: LogTime) -> usize {
-    if !queue.groups.may_have_rates() {
+    if !queue.groups.may_have_rates() || planted!(ExceedTheBurstOfAGroup) {
         return usize::MAX;
     }
     let record = group.record().copied().unwrap_or_default();

@@ -216,7 +216,7 @@ impl Group {
     /// The group's own concurrency, if that applies to a job.
     pub(in crate::queue) fn own_concurrency(&self, halts: impl FnOnce() -> bool) -> Option<u32> {
         let own = self.record()?.concurrency;
-        (own != 0 && !halts()).then_some(own)
+        (own != 0 && !halts()).then_some(planted!(ExceedAnOwnConcurrency, own + 1, own))
     }
 
     pub(in crate::queue) fn members(&self) -> impl Iterator<Item = JobNumber> {

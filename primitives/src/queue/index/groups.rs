@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-use conclave_core::ids::LogTime;
+use conclave_core::{ids::LogTime, planted};
 use conclave_proto::internal::{JobGroup, Queue, RateChange};
 
 use super::{Entries, entry::Entry, group::Group, ready::Ready};
@@ -131,7 +131,8 @@ impl Groups {
     /// When that is.
     pub(super) fn next_due(&self) -> Option<LogTime> {
         let &(known_change, due, _) = self.timers.first()?;
-        Some(if known_change < self.rate_change.number {
+        let is_outdated = known_change < self.rate_change.number;
+        Some(if is_outdated && !planted!(KeepTheOldGroupRate) {
             due.min(self.rate_change.time_ms)
         } else {
             due
@@ -181,6 +182,7 @@ impl Groups {
         }
         let counts = &self.counts;
         let reserved = counts.unrecorded_cost * u64::from(self.has_rate);
+        let reserved = planted!(ReserveNothingForGroups, 0, reserved);
         let beyond_records = counts.recorded_cost.saturating_sub(self.record_bytes);
         counts.with_jobs * cost::GROUP_BYTES + reserved + beyond_records
     }

@@ -28,13 +28,13 @@ pub(in crate::queue) struct Waiters {
     with_room: BTreeSet<(u32, Revision)>,
     parked: BTreeSet<Revision>,
     /// How many of them are *shared*, which means that they wait in other queues too.
-    shared: usize,
+    shared: u64,
 }
 
 impl Waiters {
     pub(in crate::queue) fn set(&mut self, wait: Revision, accepts: Accepts, is_shared: bool) {
         self.remove(wait, is_shared);
-        self.shared += usize::from(is_shared);
+        self.shared += u64::from(is_shared);
         match accepts {
             Accepts::All => drop(self.all.insert(wait)),
             Accepts::Limited(load) => {
@@ -54,11 +54,11 @@ impl Waiters {
             };
             self.with_room.remove(&(count, wait));
         }
-        self.shared -= usize::from(is_shared);
+        self.shared -= u64::from(is_shared);
     }
 
-    pub(in crate::queue) fn has_shared(&self) -> bool {
-        self.shared != 0
+    pub(in crate::queue) fn shared(&self) -> u64 {
+        self.shared
     }
 
     pub(in crate::queue) fn len(&self) -> usize {

@@ -27,10 +27,18 @@ use crate::queue::{
 pub(super) struct Waits {
     /// The sum of their [costs](cost::of_wait).
     bytes: u64,
-    /// How many queues have waits that name other queues too.
+    /// How many queues have waits that name other queues too, and how many such waits they have.
     shared_queues: u64,
+    shared_entries: u64,
     /// The waits of requests without an ID, by tag.
     tagged: BTreeMap<u64, Revision>,
+}
+
+impl Waits {
+    /// What the waits for several queues add to the projected size beyond their records.
+    pub(super) fn uncounted_bytes(&self) -> u64 {
+        self.shared_queues * cost::QUEUE_BYTES + self.shared_entries * cost::WAIT_ENTRY_BYTES
+    }
 }
 
 /// The queues of a take or a wait, in order.
@@ -91,15 +99,24 @@ impl Index {
         self.change_waiters(wait, |waiters| {
             waiters.set(record.create_revision, accepts, is_shared);
         });
+        if planted!(ParkOnlyTheFirstQueue) && wait.is_parked {
+            for name in &wait.more_queues {
+                self.queues.change(name, |queue| {
+                    queue.waits.set(record.create_revision, Accepts::All, true);
+                });
+            }
+        }
     }
 
     fn change_waiters(&mut self, wait: &JobWaiter, change: impl Fn(&mut Waiters)) {
-        let shared_queues = &mut self.waits.shared_queues;
+        let waits = &mut self.waits;
         for name in named(&wait.queue, &wait.more_queues) {
             self.queues.change(name, |queue| {
-                *shared_queues -= u64::from(queue.waits.has_shared());
+                let before = queue.waits.shared();
                 change(&mut queue.waits);
-                *shared_queues += u64::from(queue.waits.has_shared());
+                let after = queue.waits.shared();
+                waits.shared_entries = waits.shared_entries + after - before;
+                waits.shared_queues = waits.shared_queues + after.min(1) - before.min(1);
             });
         }
     }
@@ -117,7 +134,7 @@ impl Index {
 
     /// What a new wait for these queues adds to that.
     pub(in crate::queue) fn new_wait_bytes(&self, first: &str, more: &[String]) -> u64 {
-        let is_counted = |name| self.queue(name).is_some_and(|it| it.waits.has_shared());
+        let is_counted = |name| self.queue(name).is_some_and(|it| it.waits.shared() > 0);
         let new = named(first, more).filter(|name| !more.is_empty() && !is_counted(name));
         cost::of_wait(first, more) + new.count() as u64 * cost::QUEUE_BYTES
     }

@@ -1,27 +1,35 @@
 //! Compares one ordered queue with a model. The driver restores the state from a checkpoint after
 //! every command.
 
+mod groups;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use conclave_core::{ids::SessionId, keyspace::KeyRange, machine::Outcome, replica::AnswerBody};
+use conclave_core::{
+    apply_version::GROUP_LIMITS_SINCE, ids::SessionId, keyspace::KeyRange, machine::Outcome,
+    replica::AnswerBody,
+};
 use conclave_primitives::{
     coordinator,
-    queue::{Conflict, JobNumber, Query, QueryResult, Reply, Taken, Which},
+    queue::{Conflict, GroupQuery, JobNumber, Query, QueryResult, Reply, Taken, Which},
 };
 use conclave_proto::internal::{
-    BatchCounts, JobClaim, JobNack, NewJob, Queue, QueueCommand, QueueDelete, QueueFinish,
-    QueueOrdering, QueuePurge, QueueRedrive, queue_command::Command,
+    BatchCounts, JobClaim, JobNack, JobSnooze, NewJob, Queue, QueueCommand, QueueConfigureGroup,
+    QueueDelete, QueueFinish, QueueOrdering, QueuePurge, QueueRedrive, queue_command::Command,
 };
 use proptest::prelude::*;
 
-use self::rules::{ATTEMPTS_MAX, End, Job, Model, Settings};
+use self::{
+    groups::{Groups, Rate, as_group_rate},
+    rules::{ATTEMPTS_MAX, End, Job, Model, SNOOZE_MS, Settings, Status},
+};
 use super::{QUEUE, claim, configure, job, put, try_take};
 use crate::harness::Driver;
 
 const BATCHES: [&str; 3] = ["x", "y", "z"];
+const GROUPS: [&str; 3] = ["a", "b", "c"];
 /// The time between two actions. It ends all backoffs, and no other time is a multiple of it.
 const STEP_MS: u64 = 100;
 
@@ -40,6 +48,17 @@ enum Action {
     Purge(bool),
     Redrive,
     LoseWorker,
+    SetGroupRate(Option<Rate>),
+    ChangeGroup(&'static str, GroupChange),
+}
+
+#[derive(Clone, Copy, Debug)]
+enum GroupChange {
+    /// For this long, or else until a resume.
+    Pause(Option<u64>),
+    Resume,
+    Rate(Option<Rate>),
+    Concurrency(u32),
 }
 
 struct World {
@@ -50,8 +69,8 @@ struct World {
 }
 
 impl World {
-    fn new(settings: Settings, is_fair: bool) -> Self {
-        let mut driver = Driver::at_version(7);
+    fn new(version: u32, settings: Settings, is_fair: bool) -> Self {
+        let mut driver = Driver::at_version(version);
         let mut world = Self {
             worker: driver.open("s", Bytes::new()).unwrap(),
             driver,
@@ -89,6 +108,16 @@ impl World {
                     self.model.end(claim.number, End::Fail);
                 }
             }
+            Action::SetGroupRate(rate) => {
+                let settings = Queue {
+                    group_rate: Some(as_group_rate(rate)),
+                    ..Queue::default()
+                };
+                self.driver.queue(configure(settings)).unwrap();
+                self.model.groups.rate = rate;
+                self.pass(0);
+            }
+            Action::ChangeGroup(name, change) => self.change_group(name, change),
         }
         self.pass(STEP_MS);
         self.check();
@@ -115,6 +144,36 @@ impl World {
         };
         self.driver.queue(configure(all)).unwrap();
         self.model.settings = settings;
+    }
+
+    fn change_group(&mut self, name: &str, change: GroupChange) {
+        let mut command = QueueConfigureGroup {
+            queue: QUEUE.to_owned(),
+            group: name.to_owned(),
+            ..QueueConfigureGroup::default()
+        };
+        let groups = &mut self.model.groups;
+        match change {
+            GroupChange::Pause(ms) => {
+                (command.paused, command.pause_ms) = (Some(true), ms);
+                if ms != Some(0) {
+                    groups.pause(name, ms.unwrap_or(u64::MAX));
+                }
+            }
+            GroupChange::Resume => {
+                command.paused = Some(false);
+                groups.get_mut(name).pause_left_ms = 0;
+            }
+            GroupChange::Rate(rate) => {
+                command.rate = Some(as_group_rate(rate));
+                groups.get_mut(name).own_rate = rate;
+            }
+            GroupChange::Concurrency(max) => {
+                command.concurrency = Some(max);
+                groups.get_mut(name).own_concurrency = max;
+            }
+        }
+        self.driver.queue(Command::ConfigureGroup(command)).unwrap();
     }
 
     fn put(&mut self, report: Option<(JobClaim, End)>, mut jobs: Vec<NewJob>) {
@@ -204,6 +263,9 @@ impl World {
             (purge.after, purge.up_to) = (after, up_to);
         }
         assert_eq!(left, []);
+        if with_settings {
+            self.model.groups = Groups::default();
+        }
         self.configure(self.model.settings);
     }
 
@@ -273,9 +335,9 @@ impl World {
             assert_eq!(awaited(&found.job), job.awaited);
             let obstacles = found.job.obstacles.unwrap_or_default();
             assert_eq!(obstacles.held_for, job.new.after);
-            let is_blocked = model.is_due(job) && !model.may_start(job);
+            let is_blocked = model.is_due(job) && !model.is_ready(job);
             assert_eq!(found.is_blocked, is_blocked);
-            let is_behind = is_blocked && job.new.after.is_empty();
+            let is_behind = is_blocked && job.new.after.is_empty() && !model.is_first(job);
             assert_eq!(obstacles.behind != 0, is_behind);
         }
         for name in BATCHES {
@@ -291,6 +353,37 @@ impl World {
         }
         let ends = KeyRange::prefix(b"job-batch-end/");
         assert_eq!(self.driver.state.records().range(&ends).count(), 0);
+        self.check_groups();
+    }
+
+    fn check_groups(&self) {
+        let model = &self.model;
+        assert_eq!(self.driver.group_records(), model.groups.records());
+        let page = self.driver.group_page(GroupQuery {
+            queue: QUEUE.to_owned(),
+            limit: GROUPS.len(),
+            ..GroupQuery::default()
+        });
+        assert_eq!(page.total, page.groups.len() as u64);
+        for name in GROUPS {
+            let jobs = Vec::from_iter(model.jobs.iter().filter(|job| job.new.group == name));
+            let group = model.groups.get(name);
+            let found = page.groups.iter().find(|info| info.name == name);
+            assert_eq!(found.is_some(), !jobs.is_empty() || group.is_configured());
+            let found = found.cloned().unwrap_or_default();
+            let count = |status| jobs.iter().filter(|job| job.status == status).count() as u64;
+            assert_eq!(found.waiting, count(Status::Waiting));
+            assert_eq!(found.dead, count(Status::Dead));
+            assert_eq!(found.paused, group.is_paused());
+            let waits_for_rate = |job: &&Job| model.is_ready(job) && !model.may_start(job);
+            assert_eq!(found.at_rate_limit, jobs.iter().any(waits_for_rate));
+        }
+        let queue = self.driver.queue_info(QUEUE).unwrap();
+        let ready = model.jobs.iter().filter(|job| model.is_ready(job)).count();
+        assert_eq!(queue.counts.ready, ready);
+        assert_eq!(queue.at_rate_limit, ready > 0 && model.next().is_none());
+        let paused = page.groups.iter().filter(|info| info.paused).count() as u64;
+        assert_eq!(queue.settings.obstacles.unwrap().paused_groups, paused);
     }
 }
 
@@ -310,6 +403,12 @@ fn finish(claim: JobClaim, end: End, jobs: Vec<NewJob>) -> Command {
     match end {
         End::Ack => finish.acks.push(claim),
         End::Release => finish.releases.push(claim),
+        End::SnoozeGroup => finish.snoozes.push(JobSnooze {
+            claim: Some(claim),
+            delay_ms: SNOOZE_MS,
+            group: true,
+            ..JobSnooze::default()
+        }),
         End::Fail | End::Bury => finish.nacks.push(JobNack {
             claim: Some(claim),
             dead: matches!(end, End::Bury),
@@ -388,6 +487,34 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
+/// The model has no suspects, so these actions lose no worker.
+fn action_with_group_limits() -> impl Strategy<Value = Action> {
+    let rate = || {
+        let interval_ms = prop::sample::select(&[250, 500, 1_000_u64][..]);
+        let rate =
+            (interval_ms, 1..4_u32).prop_map(|(interval_ms, burst)| Rate { interval_ms, burst });
+        prop::option::weighted(0.75, rate)
+    };
+    let pause_ms = prop::option::weighted(0.75, prop::sample::select(&[0, 150, 700_u64][..]));
+    let change = prop_oneof![
+        pause_ms.prop_map(GroupChange::Pause),
+        Just(GroupChange::Resume),
+        rate().prop_map(GroupChange::Rate),
+        (0..4_u32).prop_map(GroupChange::Concurrency),
+    ];
+    let group = prop::sample::select(&GROUPS[..]);
+    let keeps_worker = |action| match action {
+        Action::LoseWorker => Action::Take(9),
+        other => other,
+    };
+    prop_oneof![
+        20 => action().prop_map(keeps_worker),
+        1 => (0..9_usize).prop_map(|at| Action::Finish(at, End::SnoozeGroup, Vec::new())),
+        2 => rate().prop_map(Action::SetGroupRate),
+        4 => (group, change).prop_map(|(group, change)| Action::ChangeGroup(group, change)),
+    ]
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
@@ -397,7 +524,19 @@ proptest! {
         is_fair: bool,
         actions in prop::collection::vec(action(), 1..80),
     ) {
-        let mut world = World::new(settings, is_fair);
+        let mut world = World::new(7, settings, is_fair);
+        for action in actions {
+            world.step(action);
+        }
+    }
+
+    #[test]
+    fn groups_with_rates_and_pauses_match_a_model(
+        settings in settings(),
+        is_fair: bool,
+        actions in prop::collection::vec(action_with_group_limits(), 1..120),
+    ) {
+        let mut world = World::new(GROUP_LIMITS_SINCE, settings, is_fair);
         for action in actions {
             world.step(action);
         }

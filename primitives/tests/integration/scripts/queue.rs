@@ -202,8 +202,7 @@ fn client_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
             wait_ms: words.number("wait"),
             timeout_ms: number_or_0(words, "timeout"),
             tag: number_or_0(words, "tag"),
-            has_suspect: false,
-            held: None,
+            ..QueueTake::default()
         }),
         "schedule" => Command::Schedule(QueueSchedule {
             name: subject.to_owned(),

@@ -6,7 +6,10 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use conclave_primitives::queue::JobNumber;
 use conclave_proto::internal::{BatchCounts, JobClaim, NewJob};
 
+use super::groups::Groups;
+
 pub(super) const ATTEMPTS_MAX: u32 = 2;
+pub(super) const SNOOZE_MS: u64 = 1_030;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
@@ -23,6 +26,7 @@ pub(super) enum End {
     Fail,
     Bury,
     Release,
+    SnoozeGroup,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -56,6 +60,7 @@ pub(super) struct Model {
     pub(super) settings: Settings,
     pub(super) is_fair: bool,
     pub(super) now_ms: u64,
+    pub(super) groups: Groups,
     newest: JobNumber,
     moment: u64,
     /// The moment of each group's last claim.
@@ -97,6 +102,7 @@ impl Model {
             settings,
             is_fair,
             now_ms: 0,
+            groups: Groups::default(),
             newest: 0,
             moment: 0,
             turns: BTreeMap::new(),
@@ -109,6 +115,16 @@ impl Model {
     }
 
     pub(super) fn may_start(&self, job: &Job) -> bool {
+        self.is_ready(job) && self.groups.has_token(&job.new.group)
+    }
+
+    /// Whether it waits at most for its group's rate.
+    pub(super) fn is_ready(&self, job: &Job) -> bool {
+        self.is_first(job) && !self.groups.get(&job.new.group).is_paused()
+    }
+
+    /// Whether no other job holds it back.
+    pub(super) fn is_first(&self, job: &Job) -> bool {
         let is_peer = |it: &&Job| !job.new.group.is_empty() && it.new.group == job.new.group;
         let peers = self.jobs.iter().filter(is_peer).filter(|it| it.counts());
         let (claimed, waiting): (Vec<_>, Vec<_>) = peers.partition(|it| it.claim().is_some());
@@ -117,19 +133,24 @@ impl Model {
             self.is_due(job) && (job.settings.is_unordered || !waiting.iter().any(is_earlier))
         };
         let is_ahead = |it: &&Job| is_in_turn(it) && it.own_rank() < job.own_rank();
-        is_in_turn(job)
-            && job.new.after.is_empty()
-            && !waiting.iter().any(is_ahead)
-            && claimed.len() < job.settings.concurrency as usize
-            && claimed.iter().all(|it| it.settings.concurrency > 1)
+        let own = self.groups.get(&job.new.group).own_concurrency;
+        let has_room = if own == 0 || job.settings.halts {
+            claimed.len() < job.settings.concurrency as usize
+                && claimed.iter().all(|it| it.settings.concurrency > 1)
+        } else {
+            claimed.len() < own as usize && claimed.iter().all(|it| !it.settings.halts)
+        };
+        is_in_turn(job) && job.new.after.is_empty() && !waiting.iter().any(is_ahead) && has_room
     }
 
     /// Whether the exception to the order of deletes may apply.
     pub(super) fn has_no_safe_order(&self) -> bool {
+        let has_own = |job: &Job| self.groups.get(&job.new.group).own_concurrency != 0;
         let grouped = || self.jobs.iter().filter(|it| !it.new.group.is_empty());
         grouped().filter(|it| it.settings.is_unordered).any(|job| {
             let mut peers = grouped().filter(|it| it.new.group == job.new.group);
-            peers.any(|it| it.settings.concurrency != job.settings.concurrency)
+            let limit = |job: &Job| (job.settings.concurrency, job.settings.halts && has_own(job));
+            peers.any(|it| limit(it) != limit(job))
         })
     }
 
@@ -153,6 +174,7 @@ impl Model {
         job.attempts += 1;
         job.status = Status::Claimed { claim, is_replaced };
         self.moment += 1;
+        self.groups.spend(&job.new.group);
         if self.is_fair && !job.new.group.is_empty() {
             self.turns.insert(job.new.group.clone(), self.moment);
         }
@@ -234,12 +256,23 @@ impl Model {
             max => max,
         };
         let is_replaced = matches!(job.status, Status::Claimed { is_replaced, .. } if is_replaced);
+        if matches!(end, End::SnoozeGroup) && !job.new.group.is_empty() {
+            self.groups.pause(&job.new.group, SNOOZE_MS);
+            if job.settings.is_unordered {
+                // The moment at which the jobs of the same command are enqueued.
+                job.since = self.moment + 1;
+            }
+        } else if matches!(end, End::SnoozeGroup) && !is_replaced {
+            job.due_ms = self.now_ms + SNOOZE_MS;
+        }
         match end {
             _ if is_replaced => job.restart(),
             End::Ack => self.remove(number).done += 1,
             End::Fail if job.attempts < max => job.status = Status::Waiting,
             End::Fail | End::Bury => job.status = Status::Dead,
-            End::Release => (job.status, job.attempts) = (Status::Waiting, job.attempts - 1),
+            End::Release | End::SnoozeGroup => {
+                (job.status, job.attempts) = (Status::Waiting, job.attempts - 1)
+            }
         }
     }
 
@@ -268,6 +301,7 @@ impl Model {
     pub(super) fn pass(&mut self, ms: u64) {
         self.release();
         self.now_ms += ms;
+        self.groups.pass(ms);
         for job in &mut self.jobs {
             if job.status == Status::Waiting && !job.was_held && job.expires_ms < self.now_ms {
                 job.status = Status::Dead;
