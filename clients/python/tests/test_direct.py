@@ -3,12 +3,14 @@
 import signal
 import socket
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 from unittest import mock
 
@@ -351,6 +353,12 @@ def test_a_forked_child_has_a_connection_of_its_own(cluster: Cluster, name: str)
 
 def test_greenlets_make_no_direct_calls(cluster: Cluster, name: str) -> None:
     assert run(cluster, WARM + GEVENT, name) == "None"
+
+
+def test_a_put_works_while_gevent_is_being_imported(client: Client, name: str) -> None:
+    with mock.patch.dict(sys.modules, {"gevent.monkey": ModuleType("gevent.monkey")}):
+        client.queue(name).put("x")
+    assert bodies(client, name) == [b"x"]
 
 
 def test_a_number_that_is_being_drawn_is_not_acknowledged() -> None:

@@ -17,14 +17,20 @@ Callback = Callable[[], object]
 
 def native(module: ModuleType, name: str) -> Any:
     """An item of the standard library as it is without gevent, which may patch it at any time."""
-    monkey = sys.modules.get("gevent.monkey")
+    monkey = _monkey()
     return monkey.get_original(module.__name__, name) if monkey else getattr(module, name)
 
 
 def active_gevent() -> Any:
     """The module `gevent` if threads are greenlets, or else None."""
-    monkey = sys.modules.get("gevent.monkey")
+    monkey = _monkey()
     return sys.modules["gevent"] if monkey and monkey.is_module_patched("threading") else None
+
+
+def _monkey() -> Any:
+    """`gevent.monkey` once it has patched something. Until then, its import may be unfinished."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey if monkey and vars(monkey).get("saved") else None
 
 
 def from_any_thread(callback: Callback) -> Callback:
