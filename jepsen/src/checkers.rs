@@ -16,6 +16,7 @@ pub(crate) mod fairness;
 pub(crate) mod fenced;
 pub(crate) mod fifo;
 pub(crate) mod full_disks;
+pub(crate) mod groups;
 pub(crate) mod guarded;
 pub(crate) mod isolation;
 pub(crate) mod job_status;

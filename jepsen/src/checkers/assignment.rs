@@ -1,5 +1,7 @@
 //! A job goes to the worker that has waited longest. A wait without an open call is parked: it
 //! keeps its position, but gets no jobs. Suspects may skip a worker; see [`super::suspects`].
+//!
+//! This checks one queue. A wait for several queues is reported to the checker of each.
 
 use std::collections::{BTreeMap, BTreeSet};
 

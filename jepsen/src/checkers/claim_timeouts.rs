@@ -40,6 +40,7 @@ impl ClaimTimeouts {
                     number,
                     token,
                     session,
+                    ..
                 } => {
                     let claim = Claim {
                         token,

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::groups::{Change, Rate};
+
 /// A command's effect or a wait's end. They are listed in the order in which they took effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fact {
@@ -16,6 +18,7 @@ pub(crate) enum Fact {
         token: u64,
         /// 0 for none.
         session: i64,
+        group: String,
     },
     /// A report on a valid claim of this job.
     Reported(u64, Report),
@@ -24,6 +27,10 @@ pub(crate) enum Fact {
         up_to: u64,
         dead_only: bool,
     },
+    /// An operator has changed this group.
+    GroupChanged(String, Change),
+    /// Or the rate of each group that has none of its own.
+    GroupRateSet(Option<Rate>),
     /// A call with this tag began a wait, or retried it. A wait is named by its revision.
     CallOpened {
         wait: u64,
@@ -36,6 +43,7 @@ pub(crate) enum Fact {
     },
     WaitEnded {
         wait: u64,
+        /// Whether it got jobs of this queue.
         has_jobs: bool,
         /// Older waits may have been unable to accept what it got.
         starts_with_a_suspect: bool,
@@ -50,6 +58,8 @@ pub(crate) enum Report {
     Done,
     Failed,
     Extended,
+    /// For this many milliseconds.
+    SnoozedGroup(u64),
 }
 
 /// The timeout of every claim and extension in the workloads of these checkers.
@@ -106,5 +116,6 @@ pub(crate) fn claimed(number: u64) -> Fact {
         number,
         token: 7,
         session: 0,
+        group: String::new(),
     }
 }

@@ -1,6 +1,6 @@
 //! Checks the limits on what lost workers cost jobs. It counts runs and derives limits by itself.
 //!
-//! - No worker holds more suspects than one of them allows.
+//! - No worker holds more suspects than one of them allows, in all its queues together.
 //! - A job dies only in its last attempt. If it was lost with others, it has run ten times by then.
 //! - A job with one attempt runs once. Any other runs ten times at most, or as often as it has attempts.
 //! - No worker waits beside a job that it may take, whether that is the first suspect or no suspect.
@@ -90,7 +90,7 @@ impl Suspects {
         }
     }
 
-    /// Checks the state after an entry: the dead jobs, the ready ones in order, and who waits.
+    /// Checks a queue after an entry: its dead jobs, its ready ones in order, and who waits in it.
     pub(crate) fn settled(&self, dead: &[u64], ready: &[u64], waiting: &BTreeSet<i64>) -> Verdict {
         for number in dead {
             let job = self.jobs.get(number);

@@ -67,16 +67,23 @@ pub(crate) enum Workload {
     /// Jobs with progress, snoozes and timeouts, and searches of finished ones. Some seeds upgrade from
     /// the apply version before those.
     Status,
+    /// Groups with rates, pauses and limits of their own, whose workers wait in several queues. Some
+    /// seeds upgrade from the apply version before those.
+    Tenants,
+    /// Workers that take from several queues, and crash.
+    Suspects,
 }
 
 /// These are drawn from a stream of their own, and not for the seeds that tests and planted bugs
 /// name. So they do not change what those seeds do.
-const ADDED: [Workload; 5] = [
+const ADDED: [Workload; 7] = [
     Workload::Succession,
     Workload::Slots,
     Workload::Backlog,
     Workload::SafePoints,
     Workload::Status,
+    Workload::Tenants,
+    Workload::Suspects,
 ];
 const NAMED_SEEDS: u64 = 100;
 

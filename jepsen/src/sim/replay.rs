@@ -8,6 +8,7 @@
 mod claims;
 mod crashes;
 mod fleet;
+mod groups;
 mod guards;
 mod leading;
 mod queues;
@@ -265,12 +266,16 @@ impl Replay {
         if !data.is_empty() {
             let checkers = (&mut *histories.succession, &mut *histories.slots);
             leading::check(checkers, &self.state, before, &decoded.commands, &applied)?;
-            self.check_primitives(&decoded.commands, &applied)?;
+            self.check_primitives(&decoded, &applied)?;
             let bytes = self.projected_bytes();
             self.status.check(&self.state, &decoded, &applied, bytes)?;
         }
         let projected = [projected, self.projected_bytes()];
         space::check_keys(&decoded, projected)?;
+        // With more changes, timers have fired too.
+        if self.state.keyspace().revision() == before + 1 {
+            groups::check_claims(&decoded, &applied, projected)?;
+        }
         let may_stop_keys = space::may_stop_keys(&decoded, projected);
         let mut outcomes = applied.outcomes.into_iter();
         for command in decoded.commands {
@@ -312,12 +317,11 @@ impl Replay {
         self.state.bytes() - self.state.keyspace().history_bytes() + uncounted
     }
 
-    fn check_primitives(
-        &mut self,
-        commands: &[Command],
-        applied: &Applied<Coordinator>,
-    ) -> Verdict {
-        let commands = commands.iter().filter(|command| command.origin.is_some());
+    fn check_primitives(&mut self, entry: &Entry, applied: &Applied<Coordinator>) -> Verdict {
+        let commands = entry
+            .commands
+            .iter()
+            .filter(|command| command.origin.is_some());
         for (command, (_, outcome)) in commands.zip(&applied.outcomes) {
             let guard = match &command.body {
                 Some(Body::GuardedWrite(write)) => write.guard.clone(),
@@ -352,7 +356,9 @@ impl Replay {
         self.fleet.check(&self.state, applied)?;
         self.crashes.check(&self.state, applied)?;
         self.claims.check(&self.state, applied)?;
-        self.queues.check(&self.state, applied)
+        let quota_bytes = entry.stamp.map_or(0, |stamp| stamp.quota_bytes);
+        let has_space = quota_bytes >= limits::QUOTA_BYTES_DEFAULT;
+        self.queues.check(&self.state, applied, has_space)
     }
 
     fn command(

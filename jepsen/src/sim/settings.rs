@@ -226,7 +226,8 @@ impl Settings {
                 ..settings
             };
         }
-        if mix.has(Workload::Status) && !mix.has(Workload::Isolation) && seed % 3 == 1 {
+        let needs_version_10 = mix.has(Workload::Status) || mix.has(Workload::Tenants);
+        if needs_version_10 && !mix.has(Workload::Isolation) && seed % 3 == 1 {
             return Self {
                 hold_upgrade: true,
                 held_version: Some(job_status::VERSION - 1),

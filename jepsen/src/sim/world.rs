@@ -23,9 +23,9 @@ use super::{
         barrier::BarrierClient,
         client::LockClient,
         counter::CounterClient,
-        crashes::CrashingWorker,
+        crashes::{CrashingWorker, ONE_QUEUE, SEVERAL_QUEUES},
         disk_probe::DiskProbe,
-        dispatch::DispatchClient,
+        dispatch::{DispatchClient, Serves},
         flood::{FloodClient, SmallQueueClient},
         guarded::GuardedClient,
         jobs::JobClient,
@@ -55,6 +55,7 @@ use super::{
         sets::SetClient,
         space::{Filler, LockProbe, Style},
         status::{KeptSearcher, StatusProducer, StatusWorker},
+        tenants::GroupOperator,
         timestamps::TimestampClient,
         watch::WatchClient,
     },
@@ -190,9 +191,11 @@ fn groups_of(workload: Workload) -> &'static [Group] {
         Workload::Ordering => {
             groups![1..=1 OrderedClient(true), 1..=1 OrderedClient(false), 1..=1 OperationsClient(false), 1..=1 OperationsClient(true)]
         }
-        Workload::Dispatch => groups![3..=3 DispatchClient],
+        Workload::Dispatch => groups![3..=3 DispatchClient(Serves::Dispatch)],
         Workload::Retention => groups![1..=2 RetentionClient],
         Workload::Status => groups![1..=1 StatusProducer, 2..=3 StatusWorker, 1..=1 KeptSearcher],
+        Workload::Tenants => groups![1..=1 GroupOperator, 3..=5 DispatchClient(Serves::Tenants)],
+        Workload::Suspects => groups![2..=3 CrashingWorker(SEVERAL_QUEUES)],
         Workload::Users => groups![2..=2 OutsiderClient],
         Workload::Members => groups![2..=2 Resizer],
         Workload::Alarms => &[],
@@ -211,7 +214,7 @@ fn groups_of(workload: Workload) -> &'static [Group] {
         Workload::Slots => groups![3..=5 Member, 1..=1 Dispatcher(true)],
         Workload::Penalties => groups![
             3..=6 Instance(Role::Pod), 0..=2 Instance(Role::SickPod), 2..=2 Instance(Role::Site),
-            1..=3 CrashingWorker
+            1..=3 CrashingWorker(ONE_QUEUE)
         ],
         Workload::Owners => groups![
             2..=2 Instance(Role::Backup), 1..=1 Instance(Role::Preferred),
@@ -539,6 +542,18 @@ mod tests {
             "upgraded_to_progress",
         ];
         assert_all_occur(mix, 20, operations);
+    }
+
+    #[test]
+    #[ignore = ".ci/run seeds"]
+    fn groups_are_limited_and_takes_span_queues() {
+        let mix = Mix::from_iter([Workload::Tenants, Workload::Suspects]);
+        let operations = vec![
+            "group_limited",
+            "group_snoozed",
+            "taken_from_several_queues",
+        ];
+        assert_all_occur(mix, 10, operations);
     }
 
     #[test]

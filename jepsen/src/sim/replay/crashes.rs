@@ -1,6 +1,6 @@
 //! Reports a replayed entry to the checker of suspects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use conclave_core::{
     ids::Revision,
@@ -14,20 +14,20 @@ use conclave_primitives::{
 };
 use conclave_proto::internal::{QueueCommand, queue_command::Command};
 
-use super::queues::jobs;
+use super::queues::{jobs, named};
 use crate::{
     checkers::{
         Verdict,
         suspects::{Fact, Suspects},
     },
-    sim::workloads::crashes::QUEUE,
+    sim::workloads::crashes::{ONE_QUEUE, SEVERAL_QUEUES},
 };
 
 #[derive(Debug, Default)]
 pub(super) struct Crashes {
     checker: Suspects,
-    /// The session of each wait.
-    waits: BTreeMap<Revision, i64>,
+    /// The session and the queues of each wait.
+    waits: BTreeMap<Revision, (i64, Vec<String>)>,
     /// Those of the current entry.
     facts: Vec<(Revision, Fact)>,
 }
@@ -36,8 +36,9 @@ impl Crashes {
     /// Notes a command of the current entry.
     pub(super) fn command(&mut self, whole: &QueueCommand, outcome: &Outcome<Answer<Coordinator>>) {
         match (&whole.command, outcome) {
-            (Some(Command::Take(take)), Outcome::Waiting(place)) if take.queue == QUEUE => {
-                self.waits.insert(place.revision, whole.session_id);
+            (Some(Command::Take(take)), Outcome::Waiting(place)) if is_checked(&take.queue) => {
+                let wait = (whole.session_id, named(take).cloned().collect());
+                self.waits.insert(place.revision, wait);
             }
             (
                 Some(command),
@@ -69,7 +70,7 @@ impl Crashes {
         applied: &Applied<Coordinator>,
     ) -> Verdict {
         for wait in &applied.resolved {
-            if let (Some(session), Ok(reply)) =
+            if let (Some((session, _)), Ok(reply)) =
                 (self.waits.remove(&wait.place.revision), &wait.result)
             {
                 self.took(reply, session);
@@ -85,10 +86,22 @@ impl Crashes {
         self.facts
             .drain(..)
             .try_for_each(|(_, fact)| self.checker.fact(fact))?;
-        let numbers = |which| Vec::from_iter(jobs(state, QUEUE, which).iter().map(|it| it.number));
-        let waiting = self.waits.values().copied().collect();
+        queues().try_for_each(|queue| self.check_queue(state, queue))
+    }
+
+    fn check_queue(&self, state: &State<Coordinator>, queue: &str) -> Verdict {
+        let numbers = |which| Vec::from_iter(jobs(state, queue, which).iter().map(|it| it.number));
+        let waits = self.waits.values();
+        let waits = waits.filter(|(_, names)| names.iter().any(|name| name == queue));
+        let waiting = BTreeSet::from_iter(waits.map(|(session, _)| *session));
+        // Listing a backlog is slow, and it matters only beside a wait.
+        let ready = if waiting.is_empty() {
+            Vec::new()
+        } else {
+            numbers(Which::Next)
+        };
         self.checker
-            .settled(&numbers(Which::Dead(0)), &numbers(Which::Next), &waiting)
+            .settled(&numbers(Which::Dead(0)), &ready, &waiting)
     }
 
     /// The response to a retry has no jobs, and no new claims.
@@ -97,7 +110,7 @@ impl Crashes {
             return;
         };
         self.facts.extend(taken.iter().filter_map(|it| {
-            let job = it.job.as_ref().filter(|job| job.queue == QUEUE)?;
+            let job = it.job.as_ref().filter(|job| is_checked(&job.queue))?;
             let (number, attempts_max) = (it.number, job.attempts_max);
             Some((
                 it.token,
@@ -109,4 +122,12 @@ impl Crashes {
             ))
         }));
     }
+}
+
+fn queues() -> impl Iterator<Item = &'static str> {
+    ONE_QUEUE.iter().chain(SEVERAL_QUEUES).copied()
+}
+
+fn is_checked(queue: &str) -> bool {
+    queues().any(|name| name == queue)
 }

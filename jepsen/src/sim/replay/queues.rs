@@ -1,6 +1,6 @@
-//! Reports a replayed entry to the checkers of the workloads `dispatch` and `retention`.
+//! Reports a replayed entry to the checkers of the workloads `dispatch`, `retention` and `tenants`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter, mem};
 
 use conclave_core::{
     ids::{Revision, SessionId},
@@ -10,189 +10,314 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator, coordinator,
-    queue::{JobInfo, Query, QueryResult, Reply, Status, Taken, Which},
+    queue::{JobInfo, Numbers, Query, QueryResult, Reply, Status, Taken, Which},
 };
-use conclave_proto::internal::{QueueCommand, QueueFinish, queue_command::Command};
+use conclave_proto::internal::{
+    NewJob, QueueCommand, QueueFinish, QueuePark, QueuePurge, QueueTake, queue_command::Command,
+};
 
+use super::groups;
 use crate::{
     checkers::{
         Verdict,
         assignment::Assignment,
         claim_timeouts::ClaimTimeouts,
         fairness::Fairness,
-        queue_facts::{Fact, Listed, Listing, Report, Stage},
+        groups::Groups,
+        once::Once,
+        queue_facts::{Fact, Listed, Listing, Report, Request, Stage},
         retention::Retention,
     },
-    sim::workloads::{dispatch, retention},
+    sim::workloads::{dispatch, retention, tenants},
 };
 
-const QUEUES: [&str; 2] = [dispatch::QUEUE, retention::QUEUE];
+/// A token can make a job ready in an entry without facts. Listing the queues of tenants after every
+/// such entry would be slow, so that waits until this much time has passed.
+const TENANTS_CHECKED_EVERY_MS: u64 = 20;
+
+/// When a fact took effect: its revision, and whether it is a command's. A command that changes
+/// nothing has the revision of the change before it.
+type Position = (Revision, bool);
+/// The beginnings and ends of calls keep their order, before all other facts.
+const OF_CALLS: Position = (0, true);
 
 #[derive(Debug, Default)]
 pub(super) struct Queues {
-    assignment: Assignment,
-    claim_timeouts: ClaimTimeouts,
+    dispatch: Workers,
     fairness: Fairness,
     retention: Retention,
-    /// The queue of each job, as an index into [`QUEUES`].
-    jobs: BTreeMap<u64, usize>,
-    /// The session of each wait. Only the first queue has any.
-    waits: BTreeMap<Revision, i64>,
-    /// The current entry's facts, by queue. Each has its revision, and whether it is a command's:
-    /// a command that changes nothing has the revision of the change before it.
-    facts: [Vec<((Revision, bool), Fact)>; 2],
+    /// Those that have had a fact, by name.
+    tenants: BTreeMap<&'static str, (Workers, Groups)>,
+    tenants_checked_ms: u64,
+    takes: Once,
+    /// The queue of each job.
+    jobs: BTreeMap<u64, &'static str>,
+    waits: BTreeMap<Revision, Wait>,
+    /// The current entry's facts, by queue.
+    facts: BTreeMap<&'static str, Vec<(Position, Fact)>>,
+    /// Its responses to takes, with their revisions.
+    responses: Vec<(Request, Revision, String)>,
+}
+
+#[derive(Debug)]
+struct Wait {
+    request: Request,
+    queues: Vec<&'static str>,
+}
+
+/// The checkers of a queue whose workers wait.
+#[derive(Debug, Default)]
+struct Workers {
+    assignment: Assignment,
+    claim_timeouts: ClaimTimeouts,
+}
+
+impl Workers {
+    fn entry(&mut self, state: &State<Coordinator>, facts: &[Fact], after: &Listing) -> Verdict {
+        let now_ms = state.system().log_time();
+        let is_alive = |id| id == 0 || state.sessions().get(SessionId(id)).is_some();
+        self.claim_timeouts.entry(now_ms, facts, after, is_alive)?;
+        self.assignment.entry(facts, after)
+    }
 }
 
 impl Queues {
     /// Notes a command of the current entry.
     pub(super) fn command(&mut self, whole: &QueueCommand, outcome: &Outcome<Answer<Coordinator>>) {
-        let session = whole.session_id;
+        let number = whole.request.as_ref().map_or(0, |request| request.number);
+        let request = (whole.session_id, number);
         match (&whole.command, outcome) {
-            (Some(Command::Take(take)), Outcome::Waiting(place)) if take.queue == QUEUES[0] => {
-                let request = (session, whole.request.as_ref().map_or(0, |it| it.number));
-                let (wait, tag) = (place.revision, take.tag);
-                self.waits.insert(wait, session);
-                // These keep their order, before all other facts.
-                self.facts[0].push(((0, true), Fact::CallOpened { wait, request, tag }));
+            (Some(Command::Take(take)), Outcome::Waiting(place)) => {
+                self.call_opened(place.revision, request, take);
             }
             (Some(command), Outcome::Done(response)) => {
-                if let AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply))) = &response.body
-                    && let Some((queue, facts)) = self.facts_of(command, reply, session)
-                {
-                    let is_call = matches!(command, Command::Park(_));
-                    let at = (if is_call { 0 } else { response.revision }, true);
-                    self.facts[queue].extend(facts.into_iter().map(|fact| (at, fact)));
+                if let AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply))) = &response.body {
+                    self.succeeded(command, reply, request, (response.revision, true));
                 }
             }
             _ => {}
         }
     }
 
-    /// The queue and the effects of a successful command. The workloads send one job at a time.
-    fn facts_of(
-        &mut self,
-        command: &Command,
-        reply: &Reply,
-        session: i64,
-    ) -> Option<(usize, Vec<Fact>)> {
-        let index_of = |name: &str| QUEUES.iter().position(|it| *it == name);
-        Some(match (command, reply) {
-            (Command::Put(put), Reply::Numbers(numbers)) => {
-                let (job, number) = (put.jobs.first()?, *numbers.all.first()?);
-                let queue = index_of(&job.queue)?;
-                self.jobs.insert(number, queue);
-                let fact = Fact::Put {
-                    number,
-                    key: job.key.clone(),
-                    is_new: numbers.known.is_empty(),
-                };
-                (queue, vec![fact])
-            }
-            (Command::Take(take), Reply::Taken(taken)) => {
-                (index_of(&take.queue)?, claims(taken, session).collect())
+    /// Notes the effects of a command. The workloads report on one job at a time.
+    fn succeeded(&mut self, command: &Command, reply: &Reply, request: Request, at: Position) {
+        match (command, reply) {
+            (Command::Put(put), Reply::Numbers(numbers)) => self.put(&put.jobs, numbers, at),
+            (Command::Take(take), Reply::Taken(taken)) if checked(&take.queue).is_some() => {
+                self.took(taken, request, at);
             }
             (Command::Finish(finish), Reply::Finished(stale)) if stale.is_empty() => {
-                let (number, report) = report(finish)?;
-                (
-                    *self.jobs.get(&number)?,
-                    vec![Fact::Reported(number, report)],
-                )
+                if let Some((number, report)) = report(finish)
+                    && let Some(queue) = self.jobs.get(&number)
+                {
+                    self.note(queue, at, Fact::Reported(number, report));
+                }
             }
             (Command::Purge(purge), Reply::Stepped { after, .. }) => {
-                // A step may end early, but must make progress.
-                let reached = if *after > purge.after {
-                    *after
-                } else {
-                    u64::MAX
-                };
-                let up_to = match purge.up_to {
-                    0 => reached,
-                    asked => asked.min(reached),
-                };
-                let dead_only = purge.dead_only;
-                (
-                    index_of(&purge.queue)?,
-                    vec![Fact::Purged { up_to, dead_only }],
-                )
+                self.note(&purge.queue, at, purged(purge, *after));
             }
-            (Command::Park(park), _) => {
-                let (request, tag) = ((park.session_id, park.request), park.tag);
-                (0, vec![Fact::CallClosed { request, tag }])
+            (Command::Configure(configure), _) => {
+                if let Some(rate) = configure.settings.and_then(|it| it.group_rate) {
+                    self.note(&configure.queue, at, Fact::GroupRateSet(groups::rate(rate)));
+                }
             }
-            _ => return None,
-        })
+            (Command::ConfigureGroup(command), _) => {
+                for change in groups::changes(command) {
+                    let fact = Fact::GroupChanged(command.group.clone(), change);
+                    self.note(&command.queue, at, fact);
+                }
+            }
+            (Command::Park(park), _) => self.call_closed(park),
+            _ => {}
+        }
     }
 
-    /// Checks the entry whose commands were noted.
-    pub(super) fn check(
-        &mut self,
-        state: &State<Coordinator>,
-        applied: &Applied<Coordinator>,
-    ) -> Verdict {
-        self.note_ended_waits(applied);
-        let [dispatched, retained] = std::mem::take(&mut self.facts).map(|mut facts| {
-            facts.sort_by_key(|(at, _)| *at);
-            Vec::from_iter(facts.into_iter().map(|(_, fact)| fact))
-        });
-        let now_ms = state.system().log_time();
-        self.retention.advance(now_ms);
-        if !retained.is_empty() {
-            self.retention
-                .entry(now_ms, &retained, &listing(state, QUEUES[1]))?;
+    /// Ignores the facts of other workloads' queues.
+    fn note(&mut self, queue: &str, at: Position, fact: Fact) {
+        if let Some(queue) = checked(queue) {
+            self.facts.entry(queue).or_default().push((at, fact));
         }
-        if dispatched.is_empty() {
-            return Ok(());
+    }
+
+    fn put(&mut self, jobs: &[NewJob], numbers: &Numbers, at: Position) {
+        for (job, &number) in jobs.iter().zip(&numbers.all) {
+            self.jobs
+                .extend(checked(&job.queue).map(|queue| (number, queue)));
+            let fact = Fact::Put {
+                number,
+                key: job.key.clone(),
+                is_new: numbers.known.is_empty(),
+            };
+            self.note(&job.queue, at, fact);
         }
-        let after = listing(state, QUEUES[0]);
-        let is_alive = |id| id == 0 || state.sessions().get(SessionId(id)).is_some();
-        self.assignment.entry(&dispatched, &after)?;
-        self.claim_timeouts
-            .entry(now_ms, &dispatched, &after, is_alive)?;
-        self.fairness.entry(&dispatched, after)
+    }
+
+    /// The response to a retry has no jobs, and no new claims.
+    fn took(&mut self, taken: &[Taken], request: Request, at: Position) {
+        let (session, number) = request;
+        if number != 0 {
+            let claims = Vec::from_iter(taken.iter().map(|it| (it.number, it.token)));
+            self.responses.push((request, at.0, format!("{claims:?}")));
+        }
+        for claim in taken {
+            let Some(job) = &claim.job else { continue };
+            let fact = Fact::Claimed {
+                number: claim.number,
+                token: claim.token,
+                session,
+                group: job.group.clone(),
+            };
+            self.note(&job.queue, at, fact);
+        }
+    }
+
+    fn call_opened(&mut self, wait: Revision, request: Request, take: &QueueTake) {
+        let queues = Vec::from_iter(named(take).filter_map(|name| checked(name)));
+        if queues.is_empty() {
+            return;
+        }
+        let tag = take.tag;
+        for queue in &queues {
+            self.note(queue, OF_CALLS, Fact::CallOpened { wait, request, tag });
+        }
+        self.waits.insert(wait, Wait { request, queues });
+    }
+
+    fn call_closed(&mut self, park: &QueuePark) {
+        let request = (park.session_id, park.request);
+        let wait = self.waits.values().find(|wait| wait.request == request);
+        for queue in wait.map(|wait| wait.queues.clone()).unwrap_or_default() {
+            let tag = park.tag;
+            self.note(queue, OF_CALLS, Fact::CallClosed { request, tag });
+        }
     }
 
     fn note_ended_waits(&mut self, applied: &Applied<Coordinator>) {
         for resolved in &applied.resolved {
             let wait = resolved.place.revision;
-            let Some(session) = self.waits.remove(&wait) else {
+            let Some(Wait { request, queues }) = self.waits.remove(&wait) else {
                 continue;
             };
-            let taken = match &resolved.result {
-                Ok(coordinator::Reply::Queue(Reply::Taken(taken))) => &taken[..],
-                _ => &[],
-            };
-            let first = taken.first().and_then(|it| it.job.as_ref());
-            let ended = Fact::WaitEnded {
-                wait,
-                has_jobs: !taken.is_empty(),
-                starts_with_a_suspect: first.is_some_and(|job| job.suspect),
-            };
-            let facts = claims(taken, session).chain([ended]);
-            self.facts[0].extend(facts.map(|fact| ((resolved.revision, false), fact)));
+            let at = (resolved.revision, false);
+            let mut first = None;
+            if let Ok(coordinator::Reply::Queue(Reply::Taken(taken))) = &resolved.result {
+                self.took(taken, request, at);
+                first = taken.first().and_then(|it| it.job.as_ref());
+            }
+            for queue in queues {
+                let ended = Fact::WaitEnded {
+                    wait,
+                    has_jobs: first.is_some_and(|job| job.queue == queue),
+                    starts_with_a_suspect: first.is_some_and(|job| job.suspect),
+                };
+                self.note(queue, at, ended);
+            }
         }
+    }
+
+    /// Checks the entry whose commands were noted. `has_space` says whether the quota is out of reach.
+    pub(super) fn check(
+        &mut self,
+        state: &State<Coordinator>,
+        applied: &Applied<Coordinator>,
+        has_space: bool,
+    ) -> Verdict {
+        self.note_ended_waits(applied);
+        for ((session, number), revision, claims) in mem::take(&mut self.responses) {
+            self.takes.responded(session, number, revision, claims)?;
+        }
+        self.check_retention(state)?;
+        self.check_dispatch(state)?;
+        self.check_tenants(state, has_space)
+    }
+
+    fn check_retention(&mut self, state: &State<Coordinator>) -> Verdict {
+        let now_ms = state.system().log_time();
+        self.retention.advance(now_ms);
+        let Some(facts) = self.take_facts(retention::QUEUE) else {
+            return Ok(());
+        };
+        let after = listing(state, retention::QUEUE, |job| job.is_blocked);
+        self.retention.entry(now_ms, &facts, &after)
+    }
+
+    fn check_dispatch(&mut self, state: &State<Coordinator>) -> Verdict {
+        let Some(facts) = self.take_facts(dispatch::QUEUE) else {
+            return Ok(());
+        };
+        let after = listing(state, dispatch::QUEUE, |job| job.is_blocked);
+        self.dispatch.entry(state, &facts, &after)?;
+        self.fairness.entry(&facts, after)
+    }
+
+    fn check_tenants(&mut self, state: &State<Coordinator>, has_space: bool) -> Verdict {
+        let now_ms = state.system().log_time();
+        let is_due = now_ms >= self.tenants_checked_ms + TENANTS_CHECKED_EVERY_MS;
+        if is_due {
+            self.tenants_checked_ms = now_ms;
+        }
+        for (queue, ordering) in tenants::QUEUES.into_iter().zip(tenants::ORDERINGS) {
+            let facts = self.take_facts(queue).unwrap_or_default();
+            if facts.is_empty() && !(is_due && self.tenants.contains_key(queue)) {
+                continue;
+            }
+            let new = || (Workers::default(), Groups::new(ordering));
+            let (workers, groups) = self.tenants.entry(queue).or_insert_with(new);
+            // The checker decides by itself which jobs are blocked.
+            let due = listing(state, queue, |_| false);
+            groups.entry(now_ms, &facts, &due, has_space)?;
+            workers.entry(state, &facts, &groups.startable(&due))?;
+            groups.records(&groups::with_records(state, queue))?;
+        }
+        Ok(())
+    }
+
+    /// A queue's facts, in the order in which they took effect.
+    fn take_facts(&mut self, queue: &str) -> Option<Vec<Fact>> {
+        let mut facts = self.facts.remove(queue)?;
+        facts.sort_by_key(|(at, _)| *at);
+        Some(facts.into_iter().map(|(_, fact)| fact).collect())
     }
 }
 
-/// The new claims in a response. That to a retry has none.
-fn claims(taken: &[Taken], session: i64) -> impl Iterator<Item = Fact> {
-    let new = taken.iter().filter(|job| job.attempt != 0);
-    new.map(move |job| Fact::Claimed {
-        number: job.number,
-        token: job.token,
-        session,
-    })
+/// The name of a queue, if it is one of these workloads.
+fn checked(queue: &str) -> Option<&'static str> {
+    let others = [dispatch::QUEUE, retention::QUEUE];
+    let mut all = others.into_iter().chain(tenants::QUEUES);
+    all.find(|name| *name == queue)
+}
+
+/// The queues of a take.
+pub(super) fn named(take: &QueueTake) -> impl Iterator<Item = &String> {
+    iter::once(&take.queue).chain(&take.more_queues)
+}
+
+/// A step of a purge that has ended `after` this job. It may end early, but must make progress.
+fn purged(purge: &QueuePurge, after: u64) -> Fact {
+    let reached = if after > purge.after { after } else { u64::MAX };
+    Fact::Purged {
+        up_to: match purge.up_to {
+            0 => reached,
+            asked => asked.min(reached),
+        },
+        dead_only: purge.dead_only,
+    }
 }
 
 fn report(finish: &QueueFinish) -> Option<(u64, Report)> {
     let done = finish.acks.first().map(|it| (it.number, Report::Done));
     let failed = || Some((finish.nacks.first()?.claim?.number, Report::Failed));
     let extended = || Some((finish.extensions.first()?.claim?.number, Report::Extended));
-    done.or_else(failed).or_else(extended)
+    let snoozed = || {
+        let snooze = finish.snoozes.first().filter(|snooze| snooze.group)?;
+        Some((snooze.claim?.number, Report::SnoozedGroup(snooze.delay_ms)))
+    };
+    done.or_else(failed).or_else(extended).or_else(snoozed)
 }
 
-fn listing(state: &State<Coordinator>, queue: &str) -> Listing {
+fn listing(state: &State<Coordinator>, queue: &str, is_blocked: fn(&JobInfo) -> bool) -> Listing {
     let all = jobs(state, queue, Which::All(0)).into_iter();
-    all.map(|it| (it.number, listed(it))).collect()
+    all.map(|it| (it.number, listed(it, is_blocked))).collect()
 }
 
 pub(super) fn jobs(state: &State<Coordinator>, queue: &str, which: Which) -> Vec<JobInfo> {
@@ -209,10 +334,11 @@ pub(super) fn jobs(state: &State<Coordinator>, queue: &str, which: Which) -> Vec
     jobs
 }
 
-fn listed(info: JobInfo) -> Listed {
+fn listed(info: JobInfo, is_blocked: fn(&JobInfo) -> bool) -> Listed {
     let stage = match info.status {
-        Status::Ready if !info.is_blocked && info.job.suspect => Stage::Suspect,
-        Status::Ready if !info.is_blocked => Stage::Ready,
+        Status::Ready if is_blocked(&info) => Stage::Blocked,
+        Status::Ready if info.job.suspect => Stage::Suspect,
+        Status::Ready => Stage::Ready,
         Status::Claimed(_) => Stage::Claimed(info.token),
         Status::Dead(_) => Stage::Dead,
         Status::Done(_) => Stage::Done,

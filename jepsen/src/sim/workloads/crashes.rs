@@ -1,5 +1,6 @@
 //! Workers that run several jobs at once, and die: one when a bad job ends, and all of them at a bad
-//! release and at its rollback. The replay checks what that costs the healthy jobs.
+//! release and at its rollback. The replay checks what that costs the healthy jobs. They serve one
+//! queue, or several.
 
 use std::ops::Range;
 
@@ -12,6 +13,7 @@ use conclave_proto::internal::{
 
 use crate::{
     checkers::queue_facts::Report,
+    rng::Rng,
     sim::{
         context::{CallBody, CallInfo, Reply, SimContext},
         link::Pending,
@@ -20,11 +22,13 @@ use crate::{
             dispatch::{claim_of, report, take},
             limited::{command, handle_response},
             pace::{Pace, Paced},
+            queue_lists::QueueList,
         },
     },
 };
 
-pub(crate) const QUEUE: &str = "crashes";
+pub(crate) const ONE_QUEUE: &[&str] = &["crashes"];
+pub(crate) const SEVERAL_QUEUES: &[&str] = &["crashes-a", "crashes-b", "crashes-c"];
 /// The session is renewed only by its takes.
 const TTL_MS: u64 = 1_500;
 const WAIT_MS: u64 = 100;
@@ -44,7 +48,9 @@ fn is_bad(number: u64) -> bool {
 #[derive(Debug)]
 pub(crate) struct CrashingWorker {
     pace: Pace<Call>,
-    is_set_up: bool,
+    queues: QueueList,
+    /// How many of those it has set up.
+    set_up: usize,
     places: usize,
     process: Option<Process>,
 }
@@ -67,10 +73,15 @@ pub(crate) enum Call {
 }
 
 impl CrashingWorker {
-    pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
+    pub(crate) fn new(
+        actor: usize,
+        queues: &'static [&'static str],
+        context: &mut SimContext,
+    ) -> Self {
         Self {
             pace: Pace::new(actor, context),
-            is_set_up: false,
+            queues: QueueList::new(queues),
+            set_up: 0,
             places: context.rng.between(2, 16) as usize,
             process: None,
         }
@@ -100,9 +111,16 @@ impl CrashingWorker {
         Some(match ended {
             Some(claim) => (Call::Other, command(report(claim, Report::Done))),
             None if free == 0 || context.rng.chance(300_000) => {
-                (Call::Other, command(put(context)))
+                (Call::Other, command(put(&self.queues, &mut context.rng)))
             }
-            None => (Call::Take, process.take(free as u32)),
+            None => {
+                let take = QueueTake {
+                    timeout_ms: 0,
+                    ..take("", WAIT_MS, free as u32)
+                };
+                let take = self.queues.name_in(take, &mut context.rng);
+                (Call::Take, process.request(take))
+            }
         })
     }
 
@@ -118,6 +136,7 @@ impl CrashingWorker {
             return;
         };
         process.request += 1;
+        self.queues.took(taken, context);
         for job in taken {
             let end_us = context.now_us + context.rng.between(100_000, 700_000);
             process.running.push((claim_of(job), end_us));
@@ -126,11 +145,7 @@ impl CrashingWorker {
 }
 
 impl Process {
-    fn take(&self, max: u32) -> CallBody {
-        let take = QueueTake {
-            timeout_ms: 0,
-            ..take(QUEUE, WAIT_MS, max)
-        };
+    fn request(&self, take: QueueTake) -> CallBody {
         let body = coordinator::command(QueueCommand {
             session_id: self.session_id,
             request: Some(Request {
@@ -144,11 +159,11 @@ impl Process {
     }
 }
 
-fn put(context: &mut SimContext) -> Command {
+fn put(queues: &QueueList, rng: &mut Rng) -> Command {
     let jobs = (0..4).map(|_| NewJob {
-        queue: QUEUE.to_owned(),
-        group: ["a", "", "", "", "", "", "", ""][context.rng.index(8)].to_owned(),
-        attempts_max: [1, 2, 2, 2, 3, 3, 12][context.rng.index(7)],
+        queue: queues.any(rng).to_owned(),
+        group: ["a", "", "", "", "", "", "", ""][rng.index(8)].to_owned(),
+        attempts_max: [1, 2, 2, 2, 3, 3, 12][rng.index(7)],
         ..NewJob::default()
     });
     Command::Put(QueuePut {
@@ -156,12 +171,13 @@ fn put(context: &mut SimContext) -> Command {
     })
 }
 
-fn set_up() -> Command {
+/// The queues share a backlog of 40 jobs.
+fn set_up(queue: &str, queues: usize) -> Command {
     Command::Configure(QueueConfigure {
-        queue: QUEUE.to_owned(),
+        queue: queue.to_owned(),
         settings: Some(Queue {
             backoff_ms: Some(1),
-            jobs_max: Some(40),
+            jobs_max: Some(40 / queues as u64),
             dead_ms_max: Some(100),
             ..Queue::default()
         }),
@@ -177,10 +193,10 @@ impl Paced for CrashingWorker {
 
     fn begin(&mut self, context: &mut SimContext) {
         self.pace.maybe_switch_server(context);
-        let next = if self.is_set_up {
-            self.choose(context)
-        } else {
-            Some((Call::SetUp, command(set_up())))
+        let queues = self.queues.all();
+        let next = match queues.get(self.set_up) {
+            Some(queue) => Some((Call::SetUp, command(set_up(queue, queues.len())))),
+            None => self.choose(context),
         };
         match next {
             Some((call, body)) => self.pace.call(body, CallInfo::Other, call, context),
@@ -205,7 +221,7 @@ impl Paced for CrashingWorker {
                     running: Vec::new(),
                 });
             }
-            (Call::SetUp, Some(_)) => self.is_set_up = true,
+            (Call::SetUp, Some(_)) => self.set_up += 1,
             _ => {}
         }
     }

@@ -2,6 +2,8 @@
 //! does. A worker whose call ends without a response also plays the member's part, and reports
 //! that, which parks the wait. It retries later. Jobs also expire and are cancelled. The replay
 //! checks the effects.
+//!
+//! The same workers serve the queues of [`tenants`].
 
 use conclave_core::{ids::SessionId, replica::AnswerBody};
 use conclave_primitives::{
@@ -9,12 +11,14 @@ use conclave_primitives::{
     queue::{Reply as QueueReply, Taken},
 };
 use conclave_proto::internal::{
-    JobClaim, JobExtension, JobNack, NewJob, Queue, QueueCommand, QueueConfigure, QueueDelete,
-    QueueFinish, QueueOrdering, QueuePark, QueuePut, QueueTake, Request, queue_command::Command,
+    JobClaim, JobExtension, JobNack, JobSnooze, NewJob, Queue, QueueCommand, QueueConfigure,
+    QueueDelete, QueueFinish, QueueOrdering, QueuePark, QueuePut, QueueTake, Request,
+    queue_command::Command,
 };
 
 use crate::{
     checkers::queue_facts::{CLAIM_MS, Report},
+    rng::Rng,
     sim::{
         context::{CallBody, CallInfo, Reply, SimContext},
         link::Pending,
@@ -22,6 +26,8 @@ use crate::{
         workloads::{
             limited::{command, handle_response},
             pace::{Pace, Paced},
+            queue_lists::QueueList,
+            tenants,
         },
     },
 };
@@ -31,10 +37,20 @@ pub(crate) const QUEUE: &str = "dispatch";
 const TTL_MS: u64 = 4_000;
 const WAIT_MS: u64 = 1_000;
 
+/// The queues that a worker serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Serves {
+    Dispatch,
+    Tenants,
+}
+
 #[derive(Debug)]
 pub(crate) struct DispatchClient {
     pace: Pace<RequestKind>,
-    is_set_up: bool,
+    serves: Serves,
+    queues: QueueList,
+    /// How many of those it has set up.
+    set_up: usize,
     session: Option<i64>,
     /// The ID of the current take.
     request: u64,
@@ -49,15 +65,22 @@ pub(crate) struct DispatchClient {
 pub(crate) enum RequestKind {
     SetUp,
     Take(QueuePark),
+    /// A take without a session, which does not wait.
+    Try,
     /// With the operation that it counts as.
     Other(Operation),
 }
 
 impl DispatchClient {
-    pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
+    pub(crate) fn new(actor: usize, serves: Serves, context: &mut SimContext) -> Self {
         Self {
             pace: Pace::new(actor, context),
-            is_set_up: false,
+            serves,
+            queues: QueueList::new(match serves {
+                Serves::Dispatch => &[QUEUE],
+                Serves::Tenants => &tenants::QUEUES,
+            }),
+            set_up: 0,
             session: None,
             request: 1,
             closed: None,
@@ -75,18 +98,11 @@ impl DispatchClient {
             1
         };
         if context.rng.below(12) < puts {
-            let group = context.rng.below(6).min(4);
-            let job = NewJob {
-                queue: QUEUE.to_owned(),
-                group: group.to_string(),
-                // These die as soon as they have lost two workers.
-                attempts_max: if group < 3 { 2 } else { 0 },
-                ..NewJob::default()
+            let put = match self.serves {
+                Serves::Dispatch => put(&mut context.rng),
+                Serves::Tenants => tenants::put(&mut context.rng),
             };
-            return Some((
-                Operation::JobPut,
-                Command::Put(QueuePut { jobs: vec![job] }),
-            ));
+            return Some((Operation::JobPut, put));
         }
         if self.enqueued.len() > 2 && context.rng.chance(200_000) {
             let delete = QueueDelete {
@@ -100,12 +116,34 @@ impl DispatchClient {
             return Some((Operation::JobExtended, report(claim, Report::Extended)));
         }
         self.claims.remove(0);
+        let may_snooze = self.serves == Serves::Tenants && self.queues.is_upgraded;
+        if may_snooze && context.rng.chance(60_000) {
+            let snooze = Report::SnoozedGroup(context.rng.below(1_500));
+            return Some((Operation::GroupSnoozed, report(claim, snooze)));
+        }
         let outcome = match context.rng.below(10) {
             0 => return None,
             1 => Report::Failed,
             _ => Report::Done,
         };
         Some((Operation::JobFinished, report(claim, outcome)))
+    }
+
+    /// Takes jobs, usually with a session.
+    fn take(&mut self, context: &mut SimContext) {
+        let may_try = self.serves == Serves::Tenants && !self.queues.has_take();
+        if may_try && context.rng.chance(250_000) {
+            let take = self.queues.name_in(take("", 0, 4), &mut context.rng);
+            let body = command(Command::Take(take));
+            return self
+                .pace
+                .call(body, CallInfo::Other, RequestKind::Try, context);
+        }
+        let opening = RequestKind::Other(Operation::SessionOpened);
+        match self.session {
+            Some(session) => self.wait(session, context),
+            None => self.pace.open_session(TTL_MS, opening, context),
+        }
     }
 
     /// Starts the current take, or retries it. The call often ends before the wait does.
@@ -117,8 +155,9 @@ impl DispatchClient {
         };
         let take = QueueTake {
             tag: call.tag,
-            ..take(QUEUE, WAIT_MS, context.rng.between(1, 2) as u32)
+            ..take("", WAIT_MS, context.rng.between(1, 2) as u32)
         };
+        let take = self.queues.name_in(take, &mut context.rng);
         let body = coordinator::command(QueueCommand {
             session_id,
             request: Some(Request {
@@ -137,19 +176,46 @@ impl DispatchClient {
             .call_for(timeout_us, body, CallInfo::Other, kind, context);
     }
 
-    fn took(&mut self, call: QueuePark, reply: &Reply) {
-        let Reply::Answer(response) = reply else {
+    fn took(&mut self, call: QueuePark, reply: &Reply, context: &mut SimContext) {
+        if !matches!(reply, Reply::Answer(_)) {
             self.closed = Some(call);
             return;
-        };
-        self.request += 1;
-        match &response.body {
-            AnswerBody::Machine(Ok(coordinator::Reply::Queue(QueueReply::Taken(taken)))) => {
-                self.claims.extend(taken.iter().map(claim_of));
-            }
-            _ => (self.session, self.request) = (None, 1),
         }
+        self.request += 1;
+        if taken_in(reply).is_none() {
+            (self.session, self.request) = (None, 1);
+        }
+        self.keep_claims(reply, context);
     }
+
+    /// Ends the current take.
+    fn keep_claims(&mut self, reply: &Reply, context: &mut SimContext) {
+        let taken = taken_in(reply).unwrap_or_default();
+        self.claims.extend(taken.iter().map(claim_of));
+        self.queues.took(taken, context);
+    }
+}
+
+fn taken_in(reply: &Reply) -> Option<&[Taken]> {
+    let Reply::Answer(response) = reply else {
+        return None;
+    };
+    match &response.body {
+        AnswerBody::Machine(Ok(coordinator::Reply::Queue(QueueReply::Taken(taken)))) => Some(taken),
+        _ => None,
+    }
+}
+
+fn put(rng: &mut Rng) -> Command {
+    let group = rng.below(6).min(4);
+    let job = NewJob {
+        queue: QUEUE.to_owned(),
+        group: group.to_string(),
+        // These die as soon as they have lost two workers.
+        attempts_max: if group < 3 { 2 } else { 0 },
+        ..NewJob::default()
+    };
+    Command::Put(QueuePut { jobs: vec![job] })
 }
 
 /// A take whose claims time out.
@@ -159,9 +225,7 @@ pub(crate) fn take(queue: &str, wait_ms: u64, max: u32) -> QueueTake {
         max,
         wait_ms: Some(wait_ms),
         timeout_ms: CLAIM_MS,
-        tag: 0,
-        has_suspect: false,
-        held: None,
+        ..QueueTake::default()
     }
 }
 
@@ -184,6 +248,12 @@ pub(crate) fn report(claim: JobClaim, report: Report) -> Command {
         Report::Extended => finish.extensions.push(JobExtension {
             claim: Some(claim),
             timeout_ms: CLAIM_MS,
+        }),
+        Report::SnoozedGroup(delay_ms) => finish.snoozes.push(JobSnooze {
+            claim: Some(claim),
+            delay_ms,
+            group: true,
+            ..JobSnooze::default()
         }),
     }
     Command::Finish(finish)
@@ -218,19 +288,19 @@ impl Paced for DispatchClient {
 
     fn begin(&mut self, context: &mut SimContext) {
         self.pace.maybe_switch_server(context);
-        let (kind, chosen, about) = if !self.is_set_up {
-            (RequestKind::SetUp, set_up(context), CallInfo::Other)
+        let (kind, chosen, about) = if self.set_up < self.queues.all().len() {
+            let set_up = match self.serves {
+                Serves::Dispatch => set_up(context),
+                Serves::Tenants => tenants::set_up(self.set_up, &mut context.rng),
+            };
+            (RequestKind::SetUp, set_up, CallInfo::Other)
         } else if let Some(call) = self.closed.take() {
             let kind = RequestKind::Other(Operation::WaitParked);
             (kind, Command::Park(call), CallInfo::Meddling)
         } else if let Some((operation, chosen)) = self.choose(context) {
             (RequestKind::Other(operation), chosen, CallInfo::Other)
         } else {
-            let opening = RequestKind::Other(Operation::SessionOpened);
-            return match self.session {
-                Some(session) => self.wait(session, context),
-                None => self.pace.open_session(TTL_MS, opening, context),
-            };
+            return self.take(context);
         };
         self.pace.call(command(chosen), about, kind, context);
     }
@@ -240,8 +310,10 @@ impl Paced for DispatchClient {
             RequestKind::Other(Operation::WaitParked) => context.rng.between(10_000, 400_000),
             _ => context.rng.between(5_000, 60_000),
         };
-        if let RequestKind::Take(call) = kind {
-            self.took(call, &reply);
+        match kind {
+            RequestKind::Take(call) => self.took(call, &reply, context),
+            RequestKind::Try => self.keep_claims(&reply, context),
+            _ => {}
         }
         match (
             kind,
@@ -250,7 +322,7 @@ impl Paced for DispatchClient {
             (_, Some((_, AnswerBody::SessionOpened { session, .. }))) => {
                 self.session = Some(session.0);
             }
-            (RequestKind::SetUp, Some(_)) => self.is_set_up = true,
+            (RequestKind::SetUp, Some(_)) => self.set_up += 1,
             (RequestKind::Other(operation), Some((_, body))) => {
                 if let AnswerBody::Machine(Ok(coordinator::Reply::Queue(QueueReply::Numbers(put)))) =
                     body

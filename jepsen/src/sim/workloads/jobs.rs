@@ -322,9 +322,7 @@ fn command(what: &RequestKind, set_up: usize) -> Command {
             max: *max,
             wait_ms: Some(*wait_ms),
             timeout_ms: *timeout_ms,
-            tag: 0,
-            has_suspect: false,
-            held: None,
+            ..QueueTake::default()
         }),
         RequestKind::Finish { claimed, end } => {
             let claim = JobClaim {

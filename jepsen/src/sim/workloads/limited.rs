@@ -175,9 +175,7 @@ fn body(what: RequestKind) -> CallBody {
                 max: 2,
                 wait_ms: Some(150),
                 timeout_ms: CLAIM_MS,
-                tag: 0,
-                has_suspect: false,
-                held: None,
+                ..QueueTake::default()
             }));
         }
         RequestKind::Cancel(claim) => {

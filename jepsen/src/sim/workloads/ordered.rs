@@ -107,9 +107,7 @@ impl OrderedClient {
                 max: 4,
                 wait_ms: Some(50),
                 timeout_ms: CLAIM_MS,
-                tag: 0,
-                has_suspect: false,
-                held: None,
+                ..QueueTake::default()
             }),
         };
         (RequestKind::Other, other)

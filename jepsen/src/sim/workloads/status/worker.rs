@@ -143,6 +143,7 @@ impl StatusWorker {
                 claim: Some(claim),
                 delay_ms: 50 * rng.below(4),
                 is_undelivered: self.may_save && rng.chance(100_000),
+                group: false,
             }),
             7 => {
                 finish.acks.push(claim);
