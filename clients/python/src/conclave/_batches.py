@@ -2,8 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
+from ._requests import Request, unapplied
 from ._tasks import Tasks
 from ._wire import Json
 from .errors import Error, InvalidArgument, QueueFull, SessionLost
@@ -13,42 +15,61 @@ from .errors import Error, InvalidArgument, QueueFull, SessionLost
 ITEMS_MAX, ITEM_BYTES_MAX = 128, 8000
 
 
+class _Batch(NamedTuple):
+    items: list[Json]
+    request: Request
+    sending: asyncio.Task[Json]
+
+
 class Batches:
     """Sends an item at once, or else with those that gather during its queue's previous request."""
 
-    def __init__(self, execute: Callable[[list[Json]], Awaitable[Json]]) -> None:
+    def __init__(self, execute: Callable[[list[Json], Request], Awaitable[Json]]) -> None:
+        """`execute` keeps the request up to date, and reads the list again for each attempt."""
         self._execute, self._tasks = execute, Tasks()
-        self._open: dict[str, tuple[list[Json], asyncio.Task[Json]]] = {}
-        self._unsent: set[asyncio.Task[Json] | None] = set()
+        self._open: dict[str, _Batch] = {}
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def submit(self, queue: str, item: Json) -> tuple[Json, int]:
-        """Returns the response and the index of the item. Cancelling drops an unsent item."""
+        """Returns the response and the index of the item.
+
+        Cancelling drops the item, unless an attempt with it may have applied.
+        """
         if is_small(item):
-            if queue not in self._open or len(self._open[queue][0]) == ITEMS_MAX:
-                items: list[Json] = []
-                self._open[queue] = items, self._tasks.spawn(self._send(queue, items))
-                self._unsent.add(self._open[queue][1])
-            items, sending = self._open[queue]
+            items, request, sending = self._with_room(queue)
             items.append(item)
             try:
                 return await asyncio.shield(sending), _index(items, item)
             except asyncio.CancelledError:
-                if sending in self._unsent:
-                    del items[_index(items, item)]
-                raise
+                if request.may_have_applied:
+                    raise
+                del items[_index(items, item)]
+                if not items:
+                    self._close(queue, items)
+                    sending.cancel()
+                raise unapplied() from None
             except Exception as error:
                 if len(items) == 1 or not may_split(error):
                     raise
         # The item is large, or its batch failed, perhaps because of another item.
-        return await self._execute([item]), 0
+        return await self._execute([item], Request()), 0
 
-    async def _send(self, queue: str, items: list[Json]) -> Json:
+    def _with_room(self, queue: str) -> _Batch:
+        if queue not in self._open or len(self._open[queue].items) == ITEMS_MAX:
+            items: list[Json] = []
+            request = Request()
+            sending = self._tasks.spawn(self._send(queue, items, request))
+            self._open[queue] = _Batch(items, request, sending)
+        return self._open[queue]
+
+    async def _send(self, queue: str, items: list[Json], request: Request) -> Json:
         async with self._locks.setdefault(queue, asyncio.Lock()):
-            self._unsent.remove(asyncio.current_task())
-            if queue in self._open and self._open[queue][0] is items:
-                del self._open[queue]
-            return await self._execute(items) if items else {}
+            self._close(queue, items)
+            return await self._execute(items, request)
+
+    def _close(self, queue: str, items: list[Json]) -> None:
+        if queue in self._open and self._open[queue].items is items:
+            del self._open[queue]
 
 
 def is_small(item: Json) -> bool:

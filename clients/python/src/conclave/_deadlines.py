@@ -19,6 +19,9 @@ def deadline(seconds: Seconds) -> Iterator[None]:
     It holds without a server, and applies to this thread or task and the tasks that it starts. A
     call ends as if it were interrupted: waits are withdrawn, and releases continue in the
     background. `Queue.work`, `Election.lead` and `Slots.serve` ignore it.
+
+    After a put, the error's `may_have_applied` says whether the job may exist. If it is False, the
+    job is not enqueued, and never will be.
     """
     millis(seconds, "deadline: seconds")
     with _until(min(now() + _wire.seconds(seconds), current_deadline.get())):

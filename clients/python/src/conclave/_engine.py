@@ -26,6 +26,7 @@ from ._deadlines import current_deadline, no_deadline
 from ._direct import Direct
 from ._loop import Loop
 from ._obstacles import Obstacles
+from ._requests import unapplied
 from ._session import Session
 from ._settings import Settings
 from ._tasks import SIGNAL_POLL, STOP_POLL, Tasks, log, warn_soon
@@ -105,7 +106,11 @@ class Engine:
             self._session, self._is_recovering = None, not previous.was_closed_here
         if self._session is None:
             self._session = self.background.spawn(self._open())
-        session = await asyncio.shield(self._session)
+        try:
+            session = await asyncio.shield(self._session)
+        except asyncio.CancelledError:
+            # Calls get their session before they send anything.
+            raise unapplied() from None
         session.has_ephemerals |= for_ephemeral
         return session
 

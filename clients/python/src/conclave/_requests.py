@@ -1,10 +1,12 @@
 """The request IDs of a session."""
 
+import asyncio
 import itertools
 
 from ._wire import Json
 
 UNFINISHED_MAX = 4096
+_UNAPPLIED = "cancelled before it could apply"
 
 
 class Request:
@@ -13,7 +15,19 @@ class Request:
     number = 0
     """Zero until it has begun."""
     may_have_applied = False
-    """Whether an attempt on the caller's thread has an unknown outcome."""
+    """False only while no attempt is under way, and all earlier ones were refused."""
+
+
+def unapplied() -> asyncio.CancelledError:
+    """Replaces the cancellation of a call that has had no effect, and will have none.
+
+    It is no subclass, which `asyncio.timeout` would not recognize in Python 3.11.
+    """
+    return asyncio.CancelledError(_UNAPPLIED)
+
+
+def is_unapplied(cancellation: BaseException | None) -> bool:
+    return cancellation is not None and cancellation.args == (_UNAPPLIED,)
 
 
 class Requests:

@@ -16,7 +16,7 @@ from ._holdings import Holding, Holdings, loss_of
 from ._losses import LossCallbacks
 from ._pools import Pool
 from ._progress import ProgressSaver
-from ._requests import Request, Requests
+from ._requests import Request, Requests, unapplied
 from ._tasks import STOP_POLL, Interrupted, Scopes, Tasks, Warnings, log, wait_for, warn_soon
 from ._transport import RENEW, Transport
 from ._wire import SESSION_ENDS, Json, encode, is_unknown_field, millis, present, revision_of
@@ -52,8 +52,8 @@ class Session:
         self.claims = Claims()
         self.warnings = Warnings()
         self.pins: dict[str, Pin] = {}
-        self.puts = Batches(lambda jobs: self.execute("/v1/queue/submit", {"jobs": jobs}))
-        self.results = Batches(lambda it: self.execute("/v1/queue/complete", {"results": it}))
+        self.puts = self._batches("/v1/queue/submit", "jobs")
+        self.results = self._batches("/v1/queue/complete", "results")
         # Whether a key or counter may end with the session.
         self.has_ephemerals = False
         self._transport, self._cleanups = transport, cleanups
@@ -158,12 +158,20 @@ class Session:
             holding.lose(loss)
         return holding
 
-    async def execute(self, path: str, body: Json, begun: Request | None = None) -> Json:
+    async def execute(self, path: str, body: Json, request: Request | None = None) -> Json:
         """Executes a request exactly once, retrying until the session ends."""
-        request = begun or Request()
-        try:
+        request = request or Request()
+
+        def identified() -> Json:
             # A call that still queues in the client needs no ID.
-            return await self.retry(path, lambda: body | self.id_fields(self._number(request)))
+            return body | self.id_fields(self._number(request))
+
+        try:
+            return await self.retry(path, identified, request=request)
+        except asyncio.CancelledError:
+            if request.may_have_applied:
+                raise
+            raise unapplied() from None
         finally:
             self.requests.unfinished.pop(request, None)
 
@@ -224,13 +232,20 @@ class Session:
     async def withdraw(self, request: int) -> None:
         await self.retry("/v1/session/withdraw", lambda: self.id_fields(request))
 
-    async def retry(self, path: str, body: Callable[[], Json], waits: bool = False) -> Json:
+    async def retry(
+        self,
+        path: str,
+        body: Callable[[], Json],
+        waits: bool = False,
+        request: Request | None = None,
+    ) -> Json:
         """Sends an idempotent request until the cluster responds or the session ends."""
+        request = request or Request()
         if self.loss:
-            raise self.error(may_have_applied=False)
+            raise self.error(request.may_have_applied)
         try:
             async with self._calls.enter():
-                return await self._persist(path, body, waits)
+                return await self._persist(path, body, waits, request)
         except Interrupted:
             raise self.error(may_have_applied=True) from None
         except SessionLost as error:
@@ -247,6 +262,9 @@ class Session:
         message = f"the session was lost: {self._describe_loss()}"
         return SessionLost(message, reason, may_have_applied)
 
+    def _batches(self, path: str, field: str) -> Batches:
+        return Batches(lambda items, request: self.execute(path, {field: items}, request))
+
     def _describe_loss(self) -> str:
         is_expired = self.loss is not None and self.loss.reason == "session_expired"
         return f"{self.loss} ({self._transport.cause})" if is_expired else str(self.loss)
@@ -258,18 +276,19 @@ class Session:
             self.requests.begin(request)
         return request.number
 
-    async def _persist(self, path: str, body: Callable[[], Json], waits: bool) -> Json:
+    async def _persist(
+        self, path: str, body: Callable[[], Json], waits: bool, request: Request
+    ) -> Json:
         """A job's report also outlasts rejected logins.
 
         If they work again before the session is lost, nothing else would end the job's claim.
         """
-        may_have_applied = False
         while True:
             try:
-                return await self._transport.call(path, body, waits=waits, retry_timeout=math.inf)
+                return await self._transport.call(
+                    path, body, waits=waits, retry_timeout=math.inf, request=request
+                )
             except Error as error:
-                error.may_have_applied |= may_have_applied
-                may_have_applied = error.may_have_applied
                 if path != "/v1/queue/complete" or not isinstance(error, Unauthenticated):
                     raise
                 log.debug("retrying %s: %s", path, error)

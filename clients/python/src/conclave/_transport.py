@@ -17,6 +17,7 @@ from ._clock import now, sleep
 from ._connection import Credentials
 from ._endpoints import Endpoint
 from ._pools import Pool
+from ._requests import Request, is_unapplied
 from ._responses import lines, parse, read_error, unexpected
 from ._settings import Settings
 from ._tasks import Backoff, Interrupted, Scopes, Tasks, acquire, log
@@ -112,10 +113,12 @@ class Transport:
         try:
             async with scope:
                 return await work
-        except TimeoutError:
+        except TimeoutError as timeout:
             if not scope.expired():
                 raise
-        raise DeadlineExceeded(f"the deadline passed: {self.cause}", "DEADLINE_EXCEEDED", True)
+            may_have_applied = not is_unapplied(timeout.__context__)
+        message = f"the deadline passed: {self.cause}"
+        raise DeadlineExceeded(message, "DEADLINE_EXCEEDED", may_have_applied)
 
     def lacks(self, feature: str) -> bool:
         """Whether an old member has rejected this feature recently."""
@@ -132,19 +135,22 @@ class Transport:
         idempotent: bool = True,
         waits: bool = False,
         retry_timeout: float | None = None,
+        request: Request | None = None,
     ) -> Json:
         """Retries for `retry_timeout` seconds, but only if a repetition is harmless.
 
         A call that `waits` in the server follows a failover, and `Waits` limits their number.
-        Other calls queue here, and `body` is not evaluated before their turn.
+        Other calls queue here, and `body` is not evaluated before their turn. This keeps
+        `request.may_have_applied` up to date.
         """
+        request = request or Request()
         retry_timeout = retry_timeout or self.settings.timeout
         deadline = now() + retry_timeout
         if waits:
-            return await self._retry(path, body, deadline, idempotent, waits)
+            return await self._retry(path, body, request, deadline, idempotent, waits)
         slots = await self._acquire_slot(path, retry_timeout)
         try:
-            return await self._retry(path, body, deadline, idempotent, waits)
+            return await self._retry(path, body, request, deadline, idempotent, waits)
         finally:
             slots.release()
 
@@ -268,14 +274,21 @@ class Transport:
         return self._releases if path in URGENT else self._ordinary
 
     async def _retry(
-        self, path: str, body: Body, deadline: float, idempotent: bool, waits: bool
+        self,
+        path: str,
+        body: Body,
+        request: Request,
+        deadline: float,
+        idempotent: bool,
+        waits: bool,
     ) -> Json:
-        backoff, limit, may_have_applied, failures = Backoff(), ATTEMPT_TIMEOUT, False, 0
+        backoff, limit, failures = Backoff(), ATTEMPT_TIMEOUT, 0
         while True:
             started = now()
             left = max(deadline - started, 0.1)
             # A write that cannot be repeated gains nothing from giving up early.
             allowed = min(limit, left) if idempotent else left
+            was_in_doubt, request.may_have_applied = request.may_have_applied, True
             try:
                 if waits and failures and len(self.settings.urls) == 1:
                     # Leaves a connection to a live member in the pool, which the wait then uses.
@@ -291,10 +304,9 @@ class Transport:
                     announce=failures % 2 == 1,
                 )
             except Error as error:
-                may_have_applied = error.may_have_applied = (
-                    may_have_applied or error.may_have_applied
-                )
-                is_unsafe = may_have_applied and not idempotent
+                error.may_have_applied |= was_in_doubt
+                request.may_have_applied = error.may_have_applied
+                is_unsafe = error.may_have_applied and not idempotent
                 # A release that failed for good would cost the session.
                 persists = isinstance(error, Unrouted) and path in URGENT and deadline == math.inf
                 is_temporary = persists or isinstance(error, Unavailable)

@@ -10,6 +10,7 @@ from .._batches import Batches
 from .._clock import now, sleep
 from .._engine import Remote
 from .._queue_lists import QueueList
+from .._requests import Request
 from .._takes import Takes
 from .._tasks import RETRY_PAUSE, log
 from .._wire import Json
@@ -106,15 +107,17 @@ class Prefetch(Remote):
         self._held.discard(job)
         self._has_room.set()
 
-    async def _send_acks(self, claims: list[Json]) -> Json:
+    async def _send_acks(self, claims: list[Json], request: Request) -> Json:
         path, body = "/v1/queue/complete", {"acks": claims}
         if session := self._engine.opened_session():
             # Without the session, each ack would come back as an event.
             with suppress(SessionLost):
-                return await session.execute(path, body)
+                return await session.execute(path, body, request)
         # After an outage, the cluster keeps the claims of a session that the client has given up
         # for one more TTL, and an ack in that time avoids a second run.
-        return await self._engine.transport.call(path, body, retry_timeout=math.inf)
+        return await self._engine.transport.call(
+            path, body, retry_timeout=math.inf, request=request
+        )
 
     async def _ack(self, job: aio.Job) -> None:
         try:
