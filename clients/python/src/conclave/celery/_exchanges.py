@@ -21,6 +21,7 @@ from .._clock import sleep
 from .._engine import Remote
 from .._jobs import JobOptions, NewJob
 from .._keys import Event, follow, key_range
+from .._requests import Request
 from .._tasks import log
 from .._wire import Data, Json, encode, revision_of
 from ..errors import Error
@@ -155,7 +156,9 @@ class Exchanges(Remote):
         stored = await self._client.keys.scan(self._bindings_key(*start, ""))
         return [Binding(*json.loads(it.value)) for it in stored]
 
-    async def _route(self, messages: list[Json]) -> Json:
+    async def _route(self, messages: list[Json], request: Request) -> Json:
+        # This takes several requests, so a message cannot be withdrawn from here on.
+        request.may_have_applied = True
         exchange = messages[0]["properties"]["delivery_info"]["exchange"]
         bindings = await self._bindings(exchange)
         jobs, broadcasts = list[NewJob](), list[str]()
