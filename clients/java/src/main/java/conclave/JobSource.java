@@ -107,7 +107,8 @@ final class JobSource {
           request.send("queue/take", () -> Wire.with(body, "wait_ms", 0), Transport.Kind.REPORT);
       Job.release(jobsOf(session, response));
     } catch (ConclaveException e) {
-      if (!e.is("CANCELLED")) {
+      // A cluster that cannot take from several queues has claimed nothing either.
+      if (!e.is("CANCELLED", "UPGRADE_UNFINISHED")) {
         throw e;
       }
     }
