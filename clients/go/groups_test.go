@@ -72,6 +72,15 @@ func TestGroupsArePausedAndListed(t *testing.T) {
 	drains(t, ctx, q, succeed, 1, 0, 0, 0)
 }
 
+func TestDrainKeepsTheDelaysInAGroupWhosePauseHasNoEnd(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	putMany(t, ctx, q, conclave.NewJob{Group: "a", Delay: time.Hour})
+	ok(t, q.PauseGroup(ctx, "a"))
+	drains(t, ctx, q, succeed, 0, 0, 0, 1)
+	equal(t, must(q.Info(ctx))(t).Delayed, 1)
+}
+
 func TestAllGroupsTakesSeveralPages(t *testing.T) {
 	ctx, name := begin(t)
 	q, jobs := shared.Client(t).Queue(name), make([]conclave.NewJob, 1001)

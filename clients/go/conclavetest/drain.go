@@ -137,13 +137,17 @@ func isPostponed(job *pb.JobInfo) bool {
 	return job.Status == pb.JobInfo_DELAYED || job.Status == pb.JobInfo_RETRYING
 }
 
-// addWaits records the time that is left of those waits of a job that can be skipped.
+// addWaits records the time that is left of those waits of a job that can be skipped. A job whose group is paused
+// until a resume keeps its delay, as in a paused queue.
 func addWaits(leftMs map[wait]uint64, job *pb.JobInfo) {
+	if group := job.GroupInfo; group.GetPaused() {
+		if group.LeftMs == nil {
+			return
+		}
+		leftMs[wait{group: group.Name}] = group.GetLeftMs()
+	}
 	if isPostponed(job) {
 		leftMs[wait{job: job.Number}] = job.GetLeftMs()
-	}
-	if group := job.GroupInfo; group.GetPaused() && group.LeftMs != nil {
-		leftMs[wait{group: group.Name}] = group.GetLeftMs()
 	}
 }
 

@@ -123,6 +123,17 @@ def test_a_groups_pause_is_skipped_like_a_delay_unless_it_has_no_end(queue: Queu
     assert queue.stats().delayed == 1
 
 
+def test_a_group_with_a_slow_rate_does_not_end_the_drain_of_the_others(
+    queue: Queue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("conclave._draining.PATIENCE", 0.05)
+    queue.configure(group_rate=1, group_rate_period=DAY)
+    queue.put("", group="slow")
+    queue.put("", group="slow")
+    queue.put("", group="other", delay=60)
+    assert counts(drain(queue, print)) == (2, 0, 1)
+
+
 def test_an_async_handler_runs_on_the_tests_loop(cluster: Cluster, name: str) -> None:
     async def main() -> None:
         async def handle(job: aio.Job) -> None:

@@ -106,13 +106,13 @@ class Drain:
         return job
 
     async def _waits(self) -> list[_Wait]:
-        """What can be skipped. That is nothing while a job is ready, since it goes first."""
+        """What can be skipped. That is nothing while a job can start soon, since it goes first."""
         # Pauses are read first, so that one that ends meanwhile shows as a ready job.
         pauses = await self._pauses()
         jobs: list[Json] = []
         for queue in await self._queues_with("ready", "delayed", "retrying"):
             jobs += await Search(self._engine.transport, queue.name, {}).scan(body_bytes_max=1)
-        if any(job["status"] == "READY" for job in jobs):
+        if any(map(_can_start_soon, jobs)):
             return []
         return pauses + [self._delay(job) for job in jobs if _has_skippable_delay(job)]
 
@@ -152,6 +152,12 @@ async def _take_from(queues: list[Queue], wait: float) -> Job | None:
         if jobs := await queue.take(wait=wait):
             return jobs[0]
     return None
+
+
+def _can_start_soon(job: Json) -> bool:
+    """Passes over a group with a slow rate, which must not end the drain of the others."""
+    group = job.get("group_info") or {}
+    return job["status"] == "READY" and int(group.get("left_ms", 0)) <= PATIENCE * 1000
 
 
 def _has_skippable_delay(job: Json) -> bool:

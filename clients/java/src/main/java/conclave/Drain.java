@@ -9,6 +9,7 @@ import java.util.HashMap;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
 import java.util.function.ToLongFunction;
 
 /**
@@ -78,13 +79,13 @@ final class Drain {
   private static Map<Wait, Long> waitsOf(List<FoundJob> jobs) {
     var waits = new LinkedHashMap<Wait, Long>();
     for (FoundJob job : jobs) {
-      if (job.isPostponed()) {
+      Optional<GroupInfo> paused = job.groupInfo().filter(GroupInfo::isPaused);
+      Optional<Duration> pauseLeft = paused.flatMap(GroupInfo::timeLeft);
+      // A job whose group is paused until a resume keeps its delay, as in a paused queue.
+      if (job.isPostponed() && (paused.isEmpty() || pauseLeft.isPresent())) {
         waits.put(Wait.ofJob(job.number()), job.millisLeft());
       }
-      job.groupInfo()
-          .filter(GroupInfo::isPaused)
-          .flatMap(GroupInfo::timeLeft)
-          .ifPresent(left -> waits.put(Wait.ofGroup(job.group()), left.toMillis()));
+      pauseLeft.ifPresent(left -> waits.put(Wait.ofGroup(job.group()), left.toMillis()));
     }
     return waits;
   }

@@ -73,6 +73,14 @@ class GroupsTest {
   }
 
   @Test
+  void aDrainKeepsTheDelaysInAGroupWhosePauseHasNoEnd() throws Exception {
+    queue.put(NewJob.of("").group("a").delay(HOUR));
+    queue.pauseGroup("a");
+    drain(queue, job -> {});
+    assertEquals(1, queue.stats().delayed());
+  }
+
+  @Test
   void aGroupShowsItsJobs() throws Exception {
     queue.setOrdering(new Ordering().haltOnDead(true));
     long first = queue.putAll(inGroups("aaab")).get(0);
