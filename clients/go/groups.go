@@ -19,7 +19,7 @@ const groupsMax = 1000
 // It changes the fields that are set, also for jobs that already wait, and a RateMax of 0 removes the limit.
 //
 // Turning it on can fail with [ErrQueueFull]. Until all members run 0.1.7, it fails with [ErrUpgradeUnfinished],
-// as do the other methods for groups.
+// as do the other changes of a group. Reading groups fails in that way only on an older member.
 func (q Queue) SetGroupRate(ctx context.Context, rate *pb.GroupRate) error {
 	if err := q.rejectGuard("SetGroupRate"); err != nil {
 		return err

@@ -116,22 +116,24 @@ def test_one_tenants_outage_delays_no_other(
 def test_a_drain_retries_what_fails_and_keeps_the_order(
     hooks: Any, receiver: Receiver, cluster: Cluster, name: str
 ) -> None:
+    async def deliver(job: aio.Job) -> None:
+        # Only the call that hangs may time out, however slow the machine is.
+        hooks.TIMEOUT = WAIT if receiver.calls else 1
+        await hooks.deliver(job)
+
     async def main() -> list[BaseException]:
         async with aio.connect(cluster.endpoints) as client:
             queue = client.queue(name)
             await hooks.configure(queue)
             for event in "112":
                 await hooks.send(queue, "acme", event, {})
-            return (await adrain(queue, hooks.deliver)).errors
+            return (await adrain(queue, deliver)).errors
 
-    hooks.TIMEOUT = 1
     receiver.answers["acme"] = [(HANG, ""), (307, ""), (429, "soon"), (503, "0"), (500, "")]
     errors = asyncio.run(main())
     assert isinstance(errors[0], TimeoutError)
     assert [str(it)[-3:] for it in errors if isinstance(it, RuntimeError)] == ["307", "500"]
-    # On a slow machine, further calls may time out.
-    assert re.fullmatch("1{6,}2+", "".join(receiver.calls["acme"]))
-    assert receiver.calls.keys() == {"acme"}
+    assert receiver.calls == {"acme": list("1111112")}
 
 
 def test_retry_after_is_seconds_or_a_date_or_else_a_minute(hooks: Any) -> None:

@@ -180,7 +180,7 @@ public final class JobQueue {
    * running jobs go on. The group need not have jobs.
    *
    * @throws ConclaveException with {@code QUEUE_FULL} if there is no space for the pause. Like all
-   *     methods for groups, with {@code UPGRADE_UNFINISHED} until all members run 0.1.7.
+   *     changes of a group, with {@code UPGRADE_UNFINISHED} until all members run 0.1.7.
    * @throws IllegalArgumentException if the name is empty
    */
   public void pauseGroup(String group) throws InterruptedException {
