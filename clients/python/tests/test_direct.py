@@ -1,4 +1,4 @@
-"""Puts that a lone caller sends from its own thread."""
+"""Calls that a lone caller sends from its own thread."""
 
 import signal
 import socket
@@ -33,9 +33,11 @@ import conclave
 from conclave import Client
 from conclave._engine import _Call
 from conclave._requests import Request, Requests
+from conclave._wire import encode
 from conclave.testing import Cluster
 
-SUBMIT = b"/v1/queue/submit"
+SUBMIT, TXN, RELEASE = b"/v1/queue/submit", b"/v3/kv/txn", b"/v1/lock/release"
+LARGE = bytes(range(256)) * 4000
 NGINX = Path(__file__).parents[3] / "target/tools/nginx/usr/sbin/nginx"
 # Server-side includes make the length of a response unknown, so it is sent in chunks.
 NGINX_CONFIGURATION = """
@@ -102,6 +104,141 @@ def test_a_lone_caller_needs_no_other_thread(client: Client, name: str) -> None:
         queue._inner._put_message("c", {"key": "once"})
     assert bodies(client, name) == [b"a", b"c"]
     assert not client.session()._inner._state.requests.unfinished
+
+
+def test_other_small_calls_need_no_other_thread(client: Client, name: str) -> None:
+    grant = client.lock(f"{name}-lock").acquire()
+    client.keys.put(f"{name}/large", LARGE)
+    job = client.queue(name).job(client.queue(name).put("x"))
+    line_of(client)
+    with stalled(client):
+        revision = client.keys.put(f"{name}/small", "a", ttl=600, guard=grant)
+        with pytest.raises(conclave.Conflict) as raised:
+            client.keys.put(f"{name}/small", "b", if_revision=revision - 1)
+        assert not raised.value.may_have_applied
+        assert [it.value for it in client.keys.scan(f"{name}/")] == [LARGE, b"a"]
+        assert client.timestamp() < client.timestamp()
+        assert client.counter(f"{name}-count").add(2) == 2
+        assert job.cancel() and job.status() is None
+        grant.release()
+        assert grant.lost == conclave.Loss("released")
+        assert not client.is_held(grant.name, grant.token)
+    grant.release()
+    state = client.session()._inner._state
+    assert not state.requests.unfinished and not state.holdings
+
+
+def test_direct_calls_open_no_session(client: Client, name: str) -> None:
+    engine = client._inner._engine
+    until(lambda: client.timestamp() and engine.direct._line and engine.direct._line.has_served)
+    assert engine.live_session() is None
+    # This call begins directly, and moves to the client's thread for its session.
+    client.keys.put(name, "x", ephemeral=True)
+    assert version(client, name) == 1
+
+
+def test_releases_alone_get_a_connection(client: Client, name: str) -> None:
+    def has_released_directly() -> bool:
+        client.lock(name).acquire().release()
+        return bool(direct._line and direct._line.has_served)
+
+    direct = client._inner._engine.direct
+    until(has_released_directly)
+
+
+def version(client: Client, key: str) -> int:
+    return found.version if (found := client.keys.get(key)) else 0
+
+
+def test_a_late_write_of_a_key_is_awaited(
+    proxy: Proxy, proxied: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("conclave._direct.PATIENCE", 0.05)
+    own = line_of(proxied)._connection._socket
+    proxy.hold.add(TXN)
+    with ThreadPoolExecutor() as threads:
+        put = threads.submit(proxied.keys.put, name, "x")
+        until(lambda: proxied._inner._engine.calls)
+        proxy.resume.set()
+        put.result(WAIT)
+    assert version(proxied, name) == 1 and own.fileno() == -1
+
+
+@pytest.mark.parametrize("fault", ["lose", "truncate"])
+def test_a_write_of_a_key_is_not_repeated_but_a_read_is(
+    proxy: Proxy, proxied: Client, name: str, fault: str
+) -> None:
+    getattr(proxy, fault).add(TXN)
+    with pytest.raises(conclave.Unavailable) as raised:
+        proxied.keys.put(name, "x")
+    assert raised.value.may_have_applied
+    line_of(proxied)
+    getattr(proxy, fault).add(b"/v3/kv/range")
+    assert version(proxied, name) == 1 and not getattr(proxy, fault)
+
+
+@pytest.mark.parametrize("status", [404, 502])
+def test_a_write_that_a_proxy_may_have_forwarded_is_not_repeated(
+    proxy: Proxy, proxied: Client, name: str, status: int
+) -> None:
+    proxy.reject.add(TXN)
+    proxy.rejection = response(status, "<html>")
+    with pytest.raises(conclave.Error, match=f"HTTP {status}"):
+        proxied.keys.put(name, "x")
+    assert proxy.rejected == 1
+
+
+def test_a_write_that_a_member_has_refused_is_repeated(
+    proxy: Proxy, proxied: Client, name: str
+) -> None:
+    proxy.reject.add(TXN)
+    proxy.rejection = response(503, {"code": 14, "message": "etcdserver: no leader"})
+    with ThreadPoolExecutor() as threads:
+        put = threads.submit(proxied.keys.put, name, "x")
+        until(lambda: proxy.rejected > 1)
+        proxy.reject.clear()
+        put.result(WAIT)
+    assert version(proxied, name) == 1
+
+
+def test_a_deadline_ends_the_wait_for_a_late_write(
+    proxy: Proxy, proxied: Client, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("conclave._direct.PATIENCE", 0.05)
+    own = line_of(proxied)._connection._socket
+    proxy.hold.add(TXN)
+    with pytest.raises(conclave.DeadlineExceeded) as raised, conclave.deadline(0.4):
+        proxied.keys.put(name, "x")
+    assert raised.value.may_have_applied and own.fileno() == -1
+
+
+def test_a_release_without_a_response_is_no_loss(proxy: Proxy, proxied: Client, name: str) -> None:
+    with proxied.lock(name) as grant:
+        proxy.lose.add(RELEASE)
+    assert not proxy.lose and grant.lost == conclave.Loss("released")
+    assert not proxied.is_held(name, grant.token)
+
+
+def test_an_interrupted_release_is_finished(client: Client, name: str) -> None:
+    grant = client.lock(name).acquire()
+    with (
+        mock.patch.object(line_of(client)._connection, "post", side_effect=KeyboardInterrupt),
+        pytest.raises(KeyboardInterrupt),
+    ):
+        grant.release()
+    assert grant._inner._releasing and grant._inner._releasing.done()
+    assert not client.is_held(name, grant.token)
+
+
+def test_a_release_reports_a_loss_that_it_discovers(
+    client: Client, other: Client, name: str
+) -> None:
+    grant = client.lock(name).acquire()
+    line_of(client)
+    with mock.patch.object(client.session()._inner._state, "_apply"):
+        other.force_release(name, "stuck")
+        with pytest.raises(conclave.LockLost, match="stuck"):
+            grant.release()
 
 
 def test_the_environment_turns_direct_calls_off(
@@ -226,6 +363,9 @@ def test_puts_pass_through_nginx(cluster: Cluster, name: str, tmp_path: Path) ->
                 line_of(client)
                 for _ in range(10):
                     client.queue(name).put("x")
+                post(cluster.endpoints[0], "/v3/kv/put", key=encode(name), value=encode(LARGE))
+                line_of(client)
+                assert [it.value for it in client.keys.scan(name)] == [LARGE]
                 line_of(client)
                 with pytest.raises(conclave.InvalidArgument, match="HTTP 413"):
                     client.queue(name).put(bytes(5000))
@@ -257,22 +397,28 @@ def test_a_new_certificate_gets_a_new_connection(name: str, tmp_path: Path) -> N
         cert, content = tmp_path / "cert", Path(cluster.environment["CONCLAVE_CERT"]).read_text()
         cert.write_text(content)
         with cluster.connect(cert=cert) as client:
-            old = line_of(client)
+            line_of(client)
             with stalled(client):
                 client.queue(name).put("x")
+            # The client's thread reads the rest of a response, which TLS may have buffered.
+            client.keys.put(name, LARGE)
+            with mock.patch("conclave._direct.PATIENCE", 0.001):
+                assert [it.value for it in client.keys.scan(name)] == [LARGE]
+            old = line_of(client)
             cert.write_text(content + "\n")
             until(lambda: old.is_retired)
             line_of(client)
 
 
-def test_a_new_token_is_used(proxy: Proxy, name: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_put", [True, False], ids=["job", "key"])
+def test_a_new_token_is_used(proxy: Proxy, name: str, tmp_path: Path, is_put: bool) -> None:
     (file := tmp_path / "token").write_text("expiring")
     with conclave.connect(proxy.endpoint, token_file=file) as client:
         line_of(client)
         file.write_text("fresh")
         proxy.rejection = rejection(401, 16, "UNAUTHENTICATED", "the token expired")
         proxy.reject_text.add(b"expiring")
-        client.queue(name).put("x")
+        assert client.queue(name).put("x") if is_put else client.keys.put(name, "x")
         assert b"Authorization: fresh\r\n" in line_of(client)._connection._headers
 
 

@@ -14,7 +14,7 @@ from ._claims import StopReason
 from ._deadlines import current_deadline, no_deadline
 from ._decorators import Function, within, within_async
 from ._elections import Candidacy
-from ._engine import Engine, Remote
+from ._engine import Engine, Remote, run_blocking
 from ._grants import Held as AsyncHeld
 from ._handlers import ThreadHandlers, check_handler, check_ran
 from ._jobs import JobFields, JobOptions, NewJob, Submitted
@@ -48,7 +48,7 @@ def wrapping(
     """The blocking form of a method, with its parameters and documentation."""
 
     def call(self: Blocking[R], /, *args: P.args, **kwargs: P.kwargs) -> U:
-        return wrap(self._inner._engine.block(method(self._inner, *args, **kwargs)))
+        return wrap(run_blocking(method, self._inner, *args, **kwargs))
 
     functools.update_wrapper(call, method)
     return call
@@ -133,7 +133,10 @@ class Held(Blocking[H]):
         self._inner._holding.on_lost.add_blocking(callback, self._inner._real_loss)
 
     wait_lost = blocking(AsyncHeld.wait_lost)
-    release = blocking(AsyncHeld.release)
+
+    def release(self) -> None:
+        """Gives it up, even if the caller is interrupted. Raises `LockLost` if it was lost."""
+        self._inner._release_blocking()
 
     def __enter__(self) -> Self:
         block = begin(self, when_left=self._inner._blocks.drop)
@@ -602,7 +605,7 @@ class Client(Blocking[aio.Client]):
     def submit_jobs(self, jobs: Iterable[NewJob], *, guard: Fence | None = None) -> list[Submitted]:
         """Like `put_jobs`, and also tells which were duplicates."""
         with _spans.tracing.put(jobs) as put:
-            return self._inner._engine.block(self._inner._put_jobs(put, guard))
+            return run_blocking(aio.Client._put_jobs, self._inner, put, guard)
 
     def work(
         self,

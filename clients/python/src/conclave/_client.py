@@ -7,7 +7,7 @@ from typing import Self, Unpack
 from . import _spans
 from ._counting import Barrier, Counter, Sequence
 from ._elections import Election
-from ._engine import Engine, Link, Remote, remote
+from ._engine import Engine, Link, Remote, brief, remote
 from ._grants import Contention
 from ._jobs import Job, NewJob, Submitted
 from ._keys import Keys
@@ -145,7 +145,7 @@ class Client(Remote):
         """The current session. One is opened at first use, and again after a loss."""
         return Session(self._engine, await self._engine.session())
 
-    @remote
+    @brief
     async def timestamp(self) -> int:
         """A unique timestamp that exceeds all that any client received before this call.
 
@@ -154,7 +154,7 @@ class Client(Remote):
         """
         return await self._engine.timestamps.next()
 
-    @remote
+    @brief
     async def timestamps(self, count: int) -> range:
         """Like `timestamp`, for up to 1,000,000 consecutive ones, in a request of their own."""
         if count < 1:
@@ -172,7 +172,7 @@ class Client(Remote):
         with _spans.tracing.put(jobs) as put:
             return await self._put_jobs(put, guard)
 
-    @remote
+    @brief
     async def _put_jobs(self, put: _spans.Put, guard: Fence | None) -> list[Submitted]:
         return await put_jobs(self._engine, put, guard)
 
@@ -195,18 +195,18 @@ class Client(Remote):
         names = served_queues(queues)
         await work(self._engine, names, handler, concurrency, stop, stop_timeout, in_order)
 
-    @remote
+    @brief
     async def batch_progress(self, name: str) -> BatchProgress:
         """Counts the jobs that were put with this `batch`. Linearizable."""
         return await batch_progress(self._engine, name)
 
-    @remote
+    @brief
     async def is_held(self, name: str, token: int) -> bool:
         """Whether this token holds the lock or election, in any mode. Linearizable."""
         body = {"name": name, "token": token}
         return bool((await self._engine.transport.call("/v1/lock/check", body))["held"])
 
-    @remote
+    @brief
     async def force_release(self, name: str, reason: str, *, token: int = 0) -> None:
         """Takes a lock or leadership from its holder. With several holders, give a `token`."""
         body = {"name": name, "reason": reason, "token": token}

@@ -102,6 +102,7 @@ class _Batch:
         try:
             return self._response or self._engine.block(self._await_repetition())
         except Error as error:
+            # The client may have been closed before the repetition began.
             error.may_have_applied |= self._request.may_have_applied
             raise
 
@@ -113,7 +114,6 @@ class _Batch:
         try:
             return await asyncio.shield(self._repetition)
         except Error as error:
-            error.may_have_applied |= self._request.may_have_applied
             if len(self._body["jobs"]) == 1 or not may_split(error):
                 raise
             return None
@@ -166,8 +166,9 @@ class _Combiner:
 
     def _deliver(self, puts: list[_Put]) -> None:
         try:
-            if puts and (line := self._engine.direct.line()):
-                batch = _Batch(self._engine, line.session, [put.job for put in puts])
+            session = self._engine.live_session()
+            if puts and session and (line := self._engine.direct.line()):
+                batch = _Batch(self._engine, session, [put.job for put in puts])
                 if batch.send(line):
                     for index, put in enumerate(puts):
                         put.place = batch, index

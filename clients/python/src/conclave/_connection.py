@@ -1,5 +1,6 @@
 """A blocking HTTP/1.1 connection for small calls. `http.client` would double their CPU time."""
 
+import asyncio
 import re
 import socket
 import ssl
@@ -18,7 +19,10 @@ _INTERIM = re.compile(rb"\A(?:HTTP/1\.\d 1\d\d.*?\r\n\r\n)+", re.DOTALL)
 _STATUS = re.compile(rb"HTTP/1\.(\d) ([2-9]\d\d)\b")
 _FOLD = re.compile(rb"\r\n[ \t]")
 _FRAMING = re.compile(rb"\r\n(connection|content-length|transfer-encoding):([^\r]*)")
+_LENGTH = re.compile(rb"(?i)\r\ncontent-length:[ \t]*(\d+)")
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]+)[ \t]*(?:;.*)?")
+
+SMALL = 1 << 14
 
 # Without `Accept-Encoding`, a proxy may choose any.
 _HEADERS = (
@@ -46,6 +50,7 @@ class Connection:
         parts, (tls, token) = URL(url), credentials
         assert parts.raw_host and parts.port
         self.url, self._is_reusable = url, True
+        self._received = bytearray()
         # As aiohttp writes it, so that a proxy routes all calls alike: without a default port.
         headers = f"Host: {parts.host_port_subcomponent}\r\n{_HEADERS}"
         headers += f"Authorization: {token}\r\n" if token else ""
@@ -76,16 +81,32 @@ class Connection:
         # However this ends early, the next call must not get this one's response.
         self._is_reusable, end = False, now() + timeout
         head = b"POST %b HTTP/1.1\r\n%bContent-Length: %d\r\n\r\n"
+        self._received.clear()
         self._socket.settimeout(timeout)
         self._socket.sendall(head % (path.encode(), self._headers, len(body)) + body)
-        received, response = b"", None
-        while response is None:
-            received += (data := self._receive(end))
-            response = _parse(received, is_closed=not data)
-            if not (response or data):
-                raise ConnectionError("the connection was closed")
-        self._is_reusable = not response.is_last
-        return response
+        while (left := end - now()) > 0:
+            self._socket.settimeout(left)
+            if response := self._receive():
+                self._is_reusable = not response.is_last
+                return response
+        raise TimeoutError("no response")
+
+    async def response(self) -> Response:
+        """The response to the last `post`, however that has ended. Does not block the loop."""
+        loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
+        response = _parse(bytes(self._received))
+        self._socket.setblocking(False)
+        loop.add_reader(descriptor := self._socket.fileno(), is_readable.set)
+        try:
+            while response is None:
+                try:
+                    response = self._receive()
+                except (BlockingIOError, ssl.SSLWantReadError):
+                    is_readable.clear()
+                    await is_readable.wait()
+            return response
+        finally:
+            loop.remove_reader(descriptor)
 
     def close(self) -> None:
         if isinstance(self._socket, ssl.SSLSocket):
@@ -95,11 +116,23 @@ class Connection:
                 self._socket.unwrap()
         self._socket.close()
 
-    def _receive(self, end: float) -> bytes:
-        if (left := end - now()) <= 0:
-            raise TimeoutError("no response")
-        self._socket.settimeout(left)
-        return self._socket.recv(1 << 14)
+    def _receive(self) -> Response | None:
+        """Reads once, and returns the response if that completes it."""
+        self._received += (data := self._socket.recv(max(SMALL, len(self._received))))
+        if data and len(self._received) > SMALL and _is_unfinished(self._received):
+            return None
+        response = _parse(bytes(self._received), is_closed=not data)
+        if not (response or data):
+            raise ConnectionError("the connection was closed")
+        return response
+
+
+def _is_unfinished(received: bytearray) -> bool:
+    """A quick test, since parsing a large response after each read would take quadratic time."""
+    if received.endswith(b"\r\n\r\n"):
+        return False
+    length = _LENGTH.search(received, 0, SMALL)
+    return not length or len(received) < length.end() + int(length[1])
 
 
 def _parse(received: bytes, is_closed: bool = False) -> Response | None:
@@ -142,14 +175,16 @@ def _join_chunks(data: bytes, codings: list[bytes]) -> bytes | None:
     """Returns None unless the data is a complete body. Ignores extensions and trailers."""
     if codings != [b"chunked"]:
         raise ValueError(f"unexpected transfer codings {codings}")
-    body = b""
-    while b"\r\n" in data:
-        line, _, data = data.partition(b"\r\n")
-        if not (match := _CHUNK_SIZE.fullmatch(line)):
-            raise ValueError(f"unexpected start of a chunk {line[:40]!r}")
+    chunks: list[bytes] = []
+    place = 0
+    while (line_end := data.find(b"\r\n", place)) >= 0:
+        if not (match := _CHUNK_SIZE.fullmatch(data, place, line_end)):
+            raise ValueError(f"unexpected start of a chunk {data[place:line_end][:40]!r}")
         if not (size := int(match[1], 16)):
-            return body if data == b"\r\n" or data.endswith(b"\r\n\r\n") else None
-        if not b"\r\n".startswith(data[size : size + 2]):
+            return b"".join(chunks) if data.endswith(b"\r\n\r\n", line_end) else None
+        end = line_end + 2 + size
+        if not b"\r\n".startswith(data[end : end + 2]):
             raise ValueError("the length of a chunk is wrong")
-        body, data = body + data[:size], data[size + 2 :]
+        chunks.append(data[line_end + 2 : end])
+        place = end + 2
     return None

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from ._engine import Link, Remote, remote
+from ._engine import Link, Remote, brief, remote
 from ._wire import (
     Data,
     Fence,
@@ -25,13 +25,13 @@ class Counter(Remote):
         super().__init__(link)
         self.name = name
 
-    @remote
+    @brief
     async def get(self) -> int:
         """The value. Linearizable."""
         response = await self._engine.transport.call("/v1/counter/get", {"name": self.name})
         return int(response.get("value", 0))
 
-    @remote
+    @brief
     async def add(
         self,
         amount: int = 1,
@@ -50,7 +50,7 @@ class Counter(Remote):
         session = await self._engine.session(for_ephemeral=ephemeral)
         return int((await session.execute("/v1/counter/add", body))["value"])
 
-    @remote
+    @brief
     async def set(
         self, value: int, *, expected: int | None = None, guard: Fence | None = None
     ) -> None:
@@ -71,7 +71,7 @@ class Counter(Remote):
         )
         return int(response["value"])
 
-    @remote
+    @brief
     async def delete(self, *, guard: Fence | None = None) -> int:
         """Deletes the counter, and returns its last value."""
         body = present(name=self.name, guard=encode_guard(guard))
@@ -134,7 +134,7 @@ class Sequence(Remote):
         super().__init__(link)
         self.name = name
 
-    @remote
+    @brief
     async def next(
         self, value: Data = b"", *, ephemeral: bool = False, guard: Fence | None = None
     ) -> SequenceKey:
@@ -145,7 +145,7 @@ class Sequence(Remote):
         response = await session.execute("/v1/keys/next", body)
         return SequenceKey(int(response["number"]), decode(response["key"]))
 
-    @remote
+    @brief
     async def forget(self) -> None:
         """Restarts the numbering. The keys remain."""
         await self._engine.transport.call("/v1/keys/forget", {"name": self.name}, idempotent=False)

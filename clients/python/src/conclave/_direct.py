@@ -1,7 +1,13 @@
-"""Sends a lone caller's first attempt from its own thread, which saves most of a call's CPU time.
+"""Runs a small call that does not wait on its caller's thread, which saves most of its CPU time.
 
-Unless that attempt succeeds promptly, the engine repeats it with the same request ID. So failover,
-logins, deadlines and errors stay there, and so does connecting, which can hang.
+A hand-over to the engine and a request through aiohttp cost four times as much as a request on a
+blocking socket. So `keys.get` begins on its caller's thread, and sends its request from there. If
+that succeeds within `PATIENCE`, the call ends without the engine.
+
+At the first step that cannot be done so, the same coroutine moves to the engine's loop, and stays
+there. So failover, logins, deadlines and errors remain the engine's job, and so does connecting,
+which can hang. The engine repeats a failed or late attempt that has a request ID. Any other may
+not be safe to repeat, so the engine reads its outcome as that of its own first attempt.
 """
 
 import _thread
@@ -9,9 +15,10 @@ import json
 import math
 import socket
 import traceback
-from collections.abc import Callable, Iterator
+import types
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._clock import now, sleep
 from ._connection import Connection, Credentials
@@ -19,15 +26,16 @@ from ._deadlines import current_deadline
 from ._pools import CONNECT_TIMEOUT
 from ._requests import Request
 from ._responses import error_of, parse
-from ._session import Session
 from ._tasks import log
 from ._threads import active_gevent
-from ._transport import Transport
+from ._transport import LARGE_BODY, Body, Transport
 from ._wire import Json
 from .errors import Error
 
 if TYPE_CHECKING:
     from ._engine import Engine
+
+T = TypeVar("T")
 
 # How long the attempt may take. Meanwhile, the caller notices no loss and no closing.
 PATIENCE = 0.25
@@ -48,7 +56,7 @@ class Direct:
         self._line: Line | None = None
         self._is_keeping = False
         self._latest_call: object = None
-        self._crowded_until = self._last_end = -math.inf
+        self._crowded_until = self._last_seen = -math.inf
 
     @property
     def is_crowded(self) -> bool:
@@ -56,32 +64,55 @@ class Direct:
 
     @contextmanager
     def calling(self) -> Iterator[None]:
-        """Encloses each call that could be direct, whichever way it goes, to detect overlaps."""
+        """Encloses each put, whichever way it goes, to detect overlaps."""
         call = self._latest_call = object()
         try:
             yield
         finally:
-            self._last_end = now()
+            self._last_seen = now()
             if self._latest_call is not call:
-                self._crowded_until = self._last_end + CROWDED_FOR
+                self._crowded_until = self._last_seen + CROWDED_FOR
 
-    def execute(self, path: str, body: Json) -> Json | None:
-        """`Session.execute` for a small call that does not wait. None if nothing was sent."""
+    def is_free(self) -> bool:
+        """Whether this thread could send a request right now. Each call asks once."""
+        line, self._last_seen = self._usable_line(), now()
+        return line is not None and line.is_free
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Like `Engine.block`, for work that may begin on any thread.
+
+        Until it is on the engine, it may await only `Transport.call`, `Session.execute` and
+        `Engine.session`. Those move it there before they wait or fail.
+        """
+        return self.begin(work) if self.is_free() else self._engine.block(work)
+
+    def begin(self, work: Coroutine[Any, Any, T]) -> T:
+        """`run` for a caller that has just asked `is_free`."""
+        try:
+            may_have_applied = work.send(None)
+        except StopIteration as end:
+            result: T = end.value
+            return result
+        try:
+            return self._engine.block(_resumed(work))
+        except Error as error:
+            if error.reason == "CLIENT_CLOSED":
+                # The engine may never have seen the work.
+                error.may_have_applied |= may_have_applied
+            raise
+
+    @property
+    def is_on_caller(self) -> bool:
+        return not self._engine.thread.is_current
+
+    def attempt(self, path: str, body: Body, request: Request) -> Json | None:
+        """Makes a request's first attempt on this thread. None if the engine must take over."""
         if (line := self._usable_line()) is None:
             return None
-        session, request = line.session, Request()
-        try:
-            session.requests.begin(request)
-            data = json.dumps(body | session.id_fields(request.number)).encode()
-            if not line.reserve():
-                return None
-            response = line.attempt(path, data, request)
-            return response or self._engine.block(session.execute(path, body, request))
-        except Error as error:
-            error.may_have_applied |= request.may_have_applied
-            raise
-        finally:
-            session.requests.unfinished.pop(request, None)
+        data = json.dumps(body() if callable(body) else body).encode()
+        if len(data) > LARGE_BODY or not line.reserve():
+            return None
+        return line.attempt(path, data, request)
 
     def _usable_line(self) -> "Line | None":
         """For a call that is sent alone."""
@@ -96,15 +127,14 @@ class Direct:
             return None
         if engine.is_closed or engine.thread.is_current:
             return None
-        if not self._is_keeping and time < self._last_end + FREQUENT:
+        if not self._is_keeping and time < self._last_seen + FREQUENT:
             engine.post(self._start_keeping)
-        return None if line is None or line.session.loss else line
+        return line
 
     def _start_keeping(self) -> None:
-        session = self._engine.opened_session()
-        if session and not session.loss and not self._is_keeping:
+        if self._engine.transport.is_ready and not self._is_keeping:
             self._is_keeping = True
-            self._engine.background.spawn(self._keep(Line(session)))
+            self._engine.background.spawn(self._keep(Line()))
 
     async def _keep(self, line: "Line") -> None:
         began = now()
@@ -122,11 +152,13 @@ class Direct:
     async def _offer(self, line: "Line", transport: Transport) -> None:
         """Opens the line, and returns when it should be replaced."""
         credentials, moves = transport.credentials(), transport.moves
+        if not transport.is_ready:
+            return
         await self._engine.loop.run_in_executor(
             None, line.open, lambda: _connect(transport, credentials)
         )
         self._line = line
-        while not line.is_retired and not line.session.loss and now() < line.used + IDLE_MAX:
+        while not line.is_retired and now() < line.used + IDLE_MAX:
             await sleep(CHECK_INTERVAL)
             if (credentials, moves) != (transport.credentials(), transport.moves):
                 return
@@ -141,8 +173,8 @@ class Line:
     _connection: Connection
     _leader: str | None
 
-    def __init__(self, session: Session) -> None:
-        self.session, self.used = session, now()
+    def __init__(self) -> None:
+        self.used = now()
         self.is_retired = self.has_served = False
         self._turn = _thread.allocate_lock()
         self._turn.acquire()
@@ -152,33 +184,47 @@ class Line:
         self.used = now()
         self._release()
 
+    @property
+    def is_free(self) -> bool:
+        return not self._turn.locked()
+
     def reserve(self) -> bool:
         """Takes the connection for one `attempt`, if it is free."""
         return self._turn.acquire(blocking=False)
 
     def attempt(self, path: str, data: bytes, request: Request) -> Json | None:
-        """Returns None if the engine must take over."""
+        """Returns None if the engine must take over.
+
+        If the request was sent and has no ID, it then keeps the connection, as `pending`.
+        """
         is_intact = False
         try:
             self._connection.check()
             request.may_have_applied = True
-            status, body, _ = self._connection.post(path, data, PATIENCE)
-            if status != 200:
-                rejection = error_of(self._connection.url, status, body)
-                request.may_have_applied = rejection.may_have_applied
-                return None
-            response = parse(self._connection.url, body)
+            response = self._exchange(path, data, request)
             is_intact = self._leader in (None, _header(response, "leader_id"))
             self.used, self.has_served = now(), True
             return response
         except (OSError, ValueError, Error) as error:
             if _is_from_the_program(error):
                 raise
+            if request.may_have_applied and not request.number:
+                request.pending = self._connection
             return None
         finally:
             if not is_intact:
                 self.is_retired = True
-            self._release()
+            if not request.pending:
+                self._release()
+
+    def _exchange(self, path: str, data: bytes, request: Request) -> Json:
+        status, body, _ = self._connection.post(path, data, PATIENCE)
+        if status == 200:
+            return parse(self._connection.url, body)
+        rejection = error_of(self._connection.url, status, body)
+        if request.number:
+            request.may_have_applied = rejection.may_have_applied
+        raise rejection
 
     def retire(self) -> None:
         self.is_retired = True
@@ -189,6 +235,17 @@ class Line:
         self._turn.release()
         if self.is_retired:
             self.retire()
+
+
+async def _resumed(work: Coroutine[Any, Any, T]) -> T:
+    result: T = await _rest_of(work)
+    return result
+
+
+@types.coroutine
+def _rest_of(work: Any) -> Generator[Any, Any, Any]:
+    """`await` rejects a coroutine that has begun."""
+    return (yield from work)
 
 
 def _connect(transport: Transport, credentials: Credentials) -> tuple[Connection, str | None]:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from ._clock import sleep
 from ._deadlines import no_deadline
-from ._engine import Link, Remote, remote
+from ._engine import Link, Remote, brief, remote
 from ._grants import Contention, Held
 from ._handlers import check_handler, check_ran
 from ._streams import Emit, Stream
@@ -71,7 +71,7 @@ class Leadership(Held):
     async def _wait_stepping_down(self, timeout: Seconds | None) -> None:
         await wait_for(self._holding.stepping_down, seconds(timeout, "wait_stepping_down: timeout"))
 
-    @remote
+    @brief
     async def proclaim(self, value: Data) -> None:
         """Publishes a new value to observers. Raises `LockLost` if the term is over."""
         body = self._identity | {"value": encode(value)}
@@ -234,9 +234,12 @@ class Election(Remote):
         assert successor is not None
         return successor
 
-    @remote
+    @brief
     async def leader(self) -> Leader | None:
         """The current leader, if any. Linearizable."""
+        return await self._read_leader()
+
+    async def _read_leader(self) -> Leader | None:
         return _leader(
             await self._engine.transport.call("/v1/election/leader", {"name": self.name})
         )

@@ -26,7 +26,7 @@ from ._deadlines import current_deadline, no_deadline
 from ._direct import Direct
 from ._loop import Loop
 from ._obstacles import Obstacles
-from ._requests import unapplied
+from ._requests import to_engine, unapplied
 from ._session import Session
 from ._settings import Settings
 from ._tasks import SIGNAL_POLL, STOP_POLL, Tasks, log, warn_soon
@@ -84,6 +84,7 @@ class Engine:
         # The pin of each open transaction, by safe point and start. Its session may be lost.
         self.pinned: dict[tuple[str, int], Pin] = {}
         self._session: asyncio.Task[Session] | None = None
+        self._latest_session: Session | None = None
         self._has_opened = self._is_recovering = False
         self._closing = asyncio.Event()
         self.direct = Direct(self)
@@ -100,6 +101,10 @@ class Engine:
 
     async def session(self, *, for_ephemeral: bool = False) -> Session:
         """The client's session. Opens one at first use, and after a loss."""
+        if self.direct.is_on_caller:
+            if not for_ephemeral and (session := self.live_session()):
+                return session
+            await to_engine()
         if self._closing.is_set():
             raise _closed()
         if (previous := self.opened_session()) and previous.loss:
@@ -117,6 +122,11 @@ class Engine:
     def opened_session(self) -> Session | None:
         """The latest session, which may be lost. Runs on the loop."""
         return self._session.result() if self._session and self._session.done() else None
+
+    def live_session(self) -> Session | None:
+        """The session, if one is open. For any thread."""
+        session = self._latest_session
+        return None if session is None or session.loss else session
 
     async def call(self, path: str, body: Json, retry_timeout: float | None = None) -> Json:
         """A call for `block`: other threads cannot use `transport`, which may not exist yet."""
@@ -161,14 +171,17 @@ class Engine:
             if call.error is None:
                 call.abandon()
             if isinstance(error, KeyboardInterrupt | SystemExit):
-                # The process may be about to exit.
-                with suppress(Error), no_deadline():
-                    self.block(self.settle(call))
+                self.settle_before_exit(call)
             elif call.error is None:
                 # Only once it has ended does the caller's next request keep it from applying later.
                 with suppress(Error), no_deadline():
                     self.start(call.join(CLEANUP_TIMEOUT)).wait()
             raise
+
+    def settle_before_exit(self, call: "_Call[Any] | None" = None) -> None:
+        """`settle` for a thread that was interrupted, since its process may be about to exit."""
+        with suppress(Error), no_deadline():
+            self.block(self.settle(call))
 
     async def hand_over(self, work: Coroutine[Any, Any, T]) -> T:
         done = asyncio.Event()
@@ -224,7 +237,7 @@ class Engine:
         except BaseException:
             self._session = None
             raise
-        self._has_opened = True
+        self._has_opened, self._latest_session = True, session
         if self._is_recovering:
             warn_soon("the cluster is available; the new session %x is open", session.id)
         return session
@@ -248,7 +261,7 @@ class Engine:
             time.sleep(STOP_POLL)
 
     async def _serve(self) -> None:
-        self.transport = Transport(self.settings)
+        self.transport = Transport(self.settings, self.direct)
         self.timestamps = Timestamps(self.transport)
         self.waits = Waits(self.transport)
         # An idle worker never gives its slot back, so it must not have one that a lock needs.
@@ -450,6 +463,25 @@ def remote(method: Method) -> Method:
         return await engine.hand_over(work)
 
     return cast(Method, call)
+
+
+def brief(method: Method) -> Method:
+    """`remote` for a method that does not wait, and whose blocking form may be a direct call.
+
+    It must keep to the rule of `Direct.run`.
+    """
+    call = remote(method)
+    vars(call)["_on_any_thread"] = method
+    return call
+
+
+def run_blocking(
+    method: Callable[..., Coroutine[Any, Any, T]], own: Remote, /, *args: object, **kwargs: object
+) -> T:
+    """Calls a `remote` or `brief` method of `own`, and waits for it."""
+    engine, unwrapped = own._engine, vars(method).get("_on_any_thread")
+    run = engine.direct.run if unwrapped else engine.block
+    return run((unwrapped or method)(own, *args, **kwargs))
 
 
 def waker(event: asyncio.Event) -> Callable[[], None]:

@@ -107,12 +107,15 @@ class Held(Resource):
             self._blocks.drop(block)
             raise
 
+    def _release_blocking(self) -> None:
+        self._engine.block(self.release())
+
     def _abandon(self) -> None:
         self._start_release()
 
     def _start_release(self) -> asyncio.Task[None]:
         if self._releasing is None:
-            self._releasing = self._engine.cleanups.spawn(self._release(self.lost))
+            self._releasing = self._engine.cleanups.spawn(self._release(self._real_loss))
             self._session.holdings.remove(self._holding)
             self._holding.lose(self.lost or RELEASED)
         return self._releasing
@@ -164,7 +167,7 @@ class GrantBlocks(Blocks[H]):
     def leave_blocking(self, block: Block[H], kind: type[BaseException] | None) -> None:
         with self._leaving(block, kind) as grants:
             for held in grants:
-                held._engine.block(held.release())
+                held._release_blocking()
 
     @contextmanager
     def _leaving(self, block: Block[H], kind: type[BaseException] | None) -> Iterator[list[H]]:

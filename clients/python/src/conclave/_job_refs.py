@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from ._clock import now
-from ._engine import Remote, remote
+from ._engine import Remote, brief, remote
 from ._groups import GroupInfo
 from ._job_state import no_result, state_of
 from ._wire import Json, Seconds, millis, seconds
@@ -62,7 +62,7 @@ class JobRef(Remote):
         self._queue = queue
         self.number = operator.index(number)
 
-    @remote
+    @brief
     async def status(self) -> JobStatus | None:
         """The job's status, or None if it is gone. Linearizable."""
         info = await self._show()
@@ -83,13 +83,13 @@ class JobRef(Remote):
         left = None if limit is None else max(limit - (now() - began), 0)
         return await self._queue.result(self.number, wait=left)
 
-    @remote
+    @brief
     async def cancel(self) -> bool:
         """Deletes the job, and tells its worker if it has one. Returns whether it was unfinished.
 
         A job that is done keeps its key and its result.
         """
-        return await self._show() is not None and await self._queue.cancel(self.number)
+        return await self._show() is not None and await self._queue._cancel(self.number)
 
     def __repr__(self) -> str:
         return f"<JobRef {self.number} of {self._queue.name!r}>"

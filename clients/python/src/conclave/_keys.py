@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
-from ._engine import Remote, remote
+from ._engine import Remote, brief, remote
 from ._streams import Emit, Stream
 from ._transport import Transport
 from ._wire import (
@@ -56,13 +56,13 @@ class Keys(Remote):
     `may_have_applied`, read the key or use `if_revision`.
     """
 
-    @remote
+    @brief
     async def get(self, key: Data) -> KeyValue | None:
         """The key, or None if it does not exist."""
         found, _ = await read(self._engine.transport, key_range(key, prefix=False))
         return found[0] if found else None
 
-    @remote
+    @brief
     async def scan(
         self,
         prefix: Data,
@@ -83,7 +83,7 @@ class Keys(Remote):
             return []
         return (await read(self._engine.transport, keys, limit or math.inf, reverse))[0]
 
-    @remote
+    @brief
     async def put(
         self,
         key: Data,
@@ -111,7 +111,7 @@ class Keys(Remote):
         expected = [] if if_revision is None else [has_revision(key, if_revision)]
         return revision_of(await self._write(expected, [{"request_put": put}], guard))
 
-    @remote
+    @brief
     async def delete(self, key: Data, *, prefix: bool = False, guard: Fence | None = None) -> int:
         """Deletes a key, or all with this prefix, and returns their number."""
         if not key:
@@ -119,7 +119,7 @@ class Keys(Remote):
         response = await self._write([], [{"request_delete_range": key_range(key, prefix)}], guard)
         return int(response["responses"][0]["response_delete_range"].get("deleted", 0))
 
-    @remote
+    @brief
     async def commit(
         self,
         *,
@@ -217,36 +217,60 @@ async def follow(
 
     `seen` is the header of an earlier response, if `after` may be a future revision.
     """
-    request = keys | {"start_revision": after + 1, "progress_notify": True}
-    cluster = seen and seen.get("cluster_id")
-    reached = int(seen["revision"]) if seen else after
+    await follow_all(transport, [keys], after, emit, seen)
 
-    def is_behind(response: Json) -> bool:
-        is_other = cluster and cluster != response["header"].get("cluster_id")
-        return bool(is_other) or revision_of(response) < reached
 
-    async def check_history(created: Json) -> None:
-        # A member may merely lag, which a linearizable read rules out.
-        count = keys | {"count_only": True}
-        if is_behind(created) and is_behind(await transport.call("/v3/kv/range", count)):
-            raise Error("the cluster has lost its history", "REVISION_COMPACTED")
+async def follow_all(
+    transport: Transport,
+    ranges: list[Json],
+    after: int,
+    emit: Emit[Event],
+    seen: Json | None = None,
+) -> None:
+    """`follow` for several ranges, on one connection. Only each range's changes are in order."""
+    watches = [_Watch(transport, keys, after, seen) for keys in ranges]
 
     async def deliver(message: Json) -> None:
-        nonlocal reached
         if int(message.get("compact_revision", 0)):
             raise Error("changes were compacted before they were read", "REVISION_COMPACTED")
         if message.get("canceled"):
             raise _cancellation(transport, message.get("cancel_reason", ""))
+        # A stream numbers its watches from zero.
+        await watches[int(message.get("watch_id", 0))].deliver(message, emit)
+
+    await transport.stream("/v3/watch", [{"create_request": it.request} for it in watches], deliver)
+
+
+class _Watch:
+    """Keeps `request` at the revision from which a new stream must resume."""
+
+    def __init__(self, transport: Transport, keys: Json, after: int, seen: Json | None) -> None:
+        self.request = keys | {"start_revision": after + 1, "progress_notify": True}
+        self._transport, self._keys = transport, keys
+        self._cluster = seen and seen.get("cluster_id")
+        self._reached = int(seen["revision"]) if seen else after
+
+    async def deliver(self, message: Json, emit: Emit[Event]) -> None:
+        request = self.request
         if message.get("created"):
-            await check_history(message)
-        reached = max(reached, revision_of(message))
+            await self._check_history(message)
+        self._reached = max(self._reached, revision_of(message))
         if events := [_event(event) for event in message.get("events", [])]:
             await emit(events)
             request["start_revision"] = events[-1].revision + 1
         elif not message.get("created"):
             request["start_revision"] = max(request["start_revision"], revision_of(message) + 1)
 
-    await transport.stream("/v3/watch", {"create_request": request}, deliver)
+    async def _check_history(self, created: Json) -> None:
+        if self._is_behind(created):
+            # A member may merely lag, which a linearizable read rules out.
+            current = await self._transport.call("/v3/kv/range", self._keys | {"count_only": True})
+            if self._is_behind(current):
+                raise Error("the cluster has lost its history", "REVISION_COMPACTED")
+
+    def _is_behind(self, response: Json) -> bool:
+        is_other = self._cluster and self._cluster != response["header"].get("cluster_id")
+        return bool(is_other) or revision_of(response) < self._reached
 
 
 def _cancellation(transport: Transport, reason: str) -> Error:

@@ -10,7 +10,7 @@ from . import _spans
 from ._batches import is_small
 from ._clock import now
 from ._deadlines import no_deadline
-from ._engine import Engine, Link, Remote, remote
+from ._engine import Engine, Link, Remote, brief, remote
 from ._groups import GroupInfo, Groups, encode_rate
 from ._handlers import TaskHandlers, check_handler
 from ._job_refs import JobRef
@@ -202,18 +202,21 @@ class Queue(Remote):
         )
         return _result(number, job)
 
-    @remote
+    @brief
     async def cancel(self, number: int) -> bool:
         """Deletes a job, and tells its worker if it has one. Returns whether it was unfinished.
 
         A job that is done keeps its key and its result, once all members run 0.1.4.
         The job may be in any queue. `job(number).cancel()` sees only this one.
         """
+        return await self._cancel(number)
+
+    async def _cancel(self, number: int) -> bool:
         body = {"numbers": [number]}
         response = await self._engine.transport.call("/v1/queue/cancel", body, idempotent=False)
         return bool(response["numbers"])
 
-    @remote
+    @brief
     async def find(
         self,
         *,
@@ -250,7 +253,7 @@ class Queue(Remote):
         """
         return await Search(self._engine.transport, self.name, conditions).redrive()
 
-    @remote
+    @brief
     async def schedule(
         self,
         name: str,
@@ -274,12 +277,12 @@ class Queue(Remote):
             response = await self._engine.transport.call("/v1/queue/declare", request)
         return [from_unix_millis(ms) for ms in response["next_ms"]]
 
-    @remote
+    @brief
     async def unschedule(self, name: str) -> None:
         """Deletes a schedule. The jobs that it has enqueued remain."""
         await self._engine.transport.call("/v1/queue/unschedule", {"name": name})
 
-    @remote
+    @brief
     async def configure(
         self,
         *,
@@ -367,7 +370,7 @@ class Queue(Remote):
             older = {field: value for field, value in body.items() if field != turned_off[0]}
             await self._set_policy(older, turned_off[1:])
 
-    @remote
+    @brief
     async def settings(self) -> QueueSettings | None:
         """The effective settings. Linearizable.
 
@@ -376,13 +379,13 @@ class Queue(Remote):
         info = await self._info()
         return decode_settings(info) if info else None
 
-    @remote
+    @brief
     async def stats(self) -> QueueStats:
         """Counts the jobs. Linearizable."""
         info = await self._info()
         return QueueStats(**{name: int(info.get(name, 0)) for name in QueueStats.__annotations__})
 
-    @remote
+    @brief
     async def pause_group(self, group: str, duration: Seconds | None = None) -> None:
         """Starts no job of this group for `duration` seconds, or else until `resume_group`.
 
@@ -393,12 +396,12 @@ class Queue(Remote):
         pause_ms = millis(duration, "pause_group: duration")
         await self._groups.configure(group, paused=True, pause_ms=pause_ms)
 
-    @remote
+    @brief
     async def resume_group(self, group: str) -> None:
         """Ends any pause of this group, also one that a handler's snooze began."""
         await self._groups.configure(group, paused=False)
 
-    @remote
+    @brief
     async def limit_group(
         self,
         group: str,
@@ -416,7 +419,7 @@ class Queue(Remote):
         own_rate = encode_rate(rate, millis(rate_period, "limit_group: rate_period"), burst)
         await self._groups.configure(group, rate=own_rate, concurrency=concurrency)
 
-    @remote
+    @brief
     async def groups(self, limit: int | None = 50, *, paused_only: bool = False) -> list[GroupInfo]:
         """The groups that have jobs, a pause or limits of their own. The list is no snapshot.
 
@@ -427,7 +430,7 @@ class Queue(Remote):
             return await self._groups.by_name(paused_only)
         return await self._groups.largest(limit, paused_only)
 
-    @remote
+    @brief
     async def group(self, group: str) -> GroupInfo | None:
         """One group, or None if it has no jobs, no pause and no limits of its own. Linearizable."""
         return await self._groups.one(group)
@@ -483,23 +486,26 @@ def _put_directly(
     engine: Engine, put: _spans.Put, guard: Fence | None, key_is_unique: bool
 ) -> Submitted | None:
     """Puts a single job by a direct call. Returns None if that is left to the engine."""
+    direct = engine.direct
     if len(put.jobs[0]["body"]) > LARGE_BODY:
         return None
+    if direct.is_crowded and _may_merge(put.jobs[0], guard, key_is_unique):
+        return _put_combined(engine, put)
+    return direct.begin(put_jobs(engine, put, guard))[0] if direct.is_free() else None
+
+
+def _put_combined(engine: Engine, put: _spans.Put) -> Submitted | None:
     [job] = traced(put.trace, put.jobs)
     try:
-        if engine.direct.is_crowded and _may_merge(job, guard, key_is_unique) and is_small(job):
-            response, index = engine.combiners.submit(job) or (None, 0)
-        else:
-            body = present(jobs=[job], guard=encode_guard(guard))
-            response, index = engine.direct.execute("/v1/queue/submit", body), 0
+        with needing_upgrade("these job options"):
+            place = engine.combiners.submit(job) if is_small(job) else None
     except Error as error:
         if put.trace and may_fit_untraced(error):
             return None
-        with needing_upgrade("these job options"):
-            raise
-    if response is None:
+        raise
+    if place is None:
         return None
-    put.submitted = [submitted(response, index)]
+    put.submitted = [submitted(*place)]
     return put.submitted[0]
 
 

@@ -2,7 +2,10 @@
 
 import asyncio
 import itertools
+import types
+from collections.abc import Generator
 
+from ._connection import Connection
 from ._wire import Json
 
 UNFINISHED_MAX = 4096
@@ -16,6 +19,14 @@ class Request:
     """Zero until it has begun."""
     may_have_applied = False
     """False only while no attempt is under way, and all earlier ones were refused."""
+    pending: Connection | None = None
+    """The connection of a direct attempt whose outcome the engine has yet to read."""
+
+
+@types.coroutine
+def to_engine(may_have_applied: bool = False) -> Generator[bool, None, None]:
+    """Moves work that `Direct.run` has begun on its caller's thread to the engine's loop."""
+    yield may_have_applied
 
 
 def unapplied() -> asyncio.CancelledError:

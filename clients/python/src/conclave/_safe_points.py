@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from ._engine import Link, Remote, remote
+from ._engine import Link, Remote, brief, remote
 from ._pins import Pin, Transaction
 from ._wire import Json, Seconds, invalid, millis, needing_upgrade
 
@@ -44,7 +44,7 @@ class SafePoint(Remote):
             raise invalid(f"no open transaction of {self.name!r} has the start {start!r}")
         await pin.confirm()
 
-    @remote
+    @brief
     async def hold(self, id: str, *, at: int, ttl: Seconds) -> None:
         """Keeps the safe point from passing `at` for `ttl` seconds, even without this client.
 
@@ -54,12 +54,12 @@ class SafePoint(Remote):
             raise TypeError(f"`at` must be a timestamp, which is an int, not {type(at).__name__}")
         await self._execute("hold", {"id": id, "at": at, "ttl_ms": millis(ttl, "hold: ttl")})
 
-    @remote
+    @brief
     async def release(self, id: str) -> bool:
         """Ends a hold, and returns whether it existed."""
         return bool((await self._execute("release", {"id": id}))["released"])
 
-    @remote
+    @brief
     async def advance(self, *, keep: Seconds) -> int:
         """Raises the safe point to `keep` seconds ago, as far as pins and holds allow; returns it.
 
@@ -71,7 +71,7 @@ class SafePoint(Remote):
         response = await self._call("advance", {"keep_ms": millis(keep, "advance: keep")})
         return int(response["safe_point"])
 
-    @remote
+    @brief
     async def get(self) -> int:
         """The safe point, which is 0 until it is first advanced. Linearizable."""
         return int((await self._call("show", {}))["info"]["safe_point"])

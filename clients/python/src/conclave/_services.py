@@ -10,7 +10,7 @@ from typing import Any, Self
 from urllib.parse import urlsplit
 
 from ._clock import sleep
-from ._engine import Engine, Link, Remote, Resource, remote
+from ._engine import Engine, Link, Remote, Resource, brief, remote
 from ._keys import Event, follow, has_revision, key_range, read
 from ._session import Session
 from ._streams import Emit, Stream
@@ -134,7 +134,7 @@ class Service(Remote):
         await registration._start()
         return registration
 
-    @remote
+    @brief
     async def instances(self) -> list[Instance]:
         """The registered instances, sorted by key. Linearizable."""
         found, _ = await read(self._engine.transport, self._keys)

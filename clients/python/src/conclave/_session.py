@@ -16,7 +16,7 @@ from ._holdings import Holding, Holdings, loss_of
 from ._losses import LossCallbacks
 from ._pools import Pool
 from ._progress import ProgressSaver
-from ._requests import Request, Requests, unapplied
+from ._requests import Request, Requests, to_engine, unapplied
 from ._tasks import STOP_POLL, Interrupted, Scopes, Tasks, Warnings, log, wait_for, warn_soon
 from ._transport import RENEW, Transport
 from ._wire import SESSION_ENDS, Json, encode, is_unknown_field, millis, present, revision_of
@@ -39,7 +39,7 @@ class Session:
     """Lives on the engine's loop.
 
     Other threads use only `id`, `loss`, `error`, `remaining`, `on_lost`, `requests` and
-    `id_fields`.
+    `id_fields`, and `execute` in `Direct.run`.
     """
 
     def __init__(self, transport: Transport, cleanups: Tasks, opened: Json, sent: float) -> None:
@@ -167,6 +167,12 @@ class Session:
             return body | self.id_fields(self._number(request))
 
         try:
+            if (direct := self._transport.direct).is_on_caller:
+                if not self.loss:
+                    self.requests.begin(request)
+                    if (response := direct.attempt(path, identified, request)) is not None:
+                        return response
+                await to_engine(request.may_have_applied)
             return await self.retry(path, identified, request=request)
         except asyncio.CancelledError:
             if request.may_have_applied:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ._deadlines import no_deadline
 from ._elections import HANDOVER_PATIENCE, Election, Leader
-from ._engine import Link, Remote, remote, waker
+from ._engine import Link, Remote, brief, remote, waker
 from ._handlers import check_handler
 from ._membership import Calls, Member, Slot
 from ._slot_calls import TaskCalls
@@ -82,12 +82,12 @@ class Slots(Remote):
             await done.wait()
         running.result()
 
-    @remote
+    @brief
     async def owner(self, index: int) -> Leader | None:
         """The owner of a slot, if any. Linearizable."""
-        return await self._election(index).leader()
+        return await self._election(index)._read_leader()
 
-    @remote
+    @brief
     async def members(self) -> list[SlotMember]:
         """The members and their slots, in the order in which they joined. Linearizable."""
         with needing_upgrade("slots"):
@@ -115,7 +115,7 @@ class Slots(Remote):
         with needing_upgrade("drains"):
             await self._engine.waits.see_through(_DRAIN, body, HANDOVER_PATIENCE, subject)
 
-    @remote
+    @brief
     async def resume(self, value: Data) -> None:
         """Ends the drain and the bench of this value. Does not wait for slots to move."""
         body = {"name": self.name, "value": encode(value), "resume": True}

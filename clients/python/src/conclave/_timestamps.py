@@ -13,7 +13,10 @@ GATHER_MAX = 0.01
 
 
 class Timestamps:
-    """Lives on the engine's loop. A caller joins only a request that is yet to be sent."""
+    """Lives on the engine's loop. A caller joins only a request that is yet to be sent.
+
+    A direct call is alone on its connection, so it neither gathers nor counts as in flight.
+    """
 
     def __init__(self, transport: Transport) -> None:
         self.highest = 0
@@ -24,33 +27,40 @@ class Timestamps:
         self._unsent: asyncio.Task[range] | None = None
 
     async def next(self) -> int:
+        if self._transport.direct.is_on_caller:
+            return (await self.request(1))[0]
         if self._unsent is None:
             if self._in_flight < CALLERS_IN_FLIGHT:
-                return (await self.request(1))[0]
+                return (await self._request_counted(1))[0]
             self._request_ended.clear()
             self._unsent = self._tasks.spawn(self._request_for_gathered())
         index = self._gathered
         self._gathered += 1
         return (await asyncio.shield(self._unsent))[index]
 
-    async def request(self, count: int, callers: int = 1) -> range:
+    async def request(self, count: int) -> range:
         # Responses overtake each other, so one that arrives from now on proves nothing.
         before = self.highest
+        first = int((await self._transport.call("/v1/oracle/get", {"count": count}))["first"])
+        if first <= before:
+            raise _went_back(first, self.highest)
+        # Unlike `max`, this makes no call, at which Python could switch to another thread.
+        if (last := first + count - 1) > self.highest:
+            self.highest = last
+        return range(first, last + 1)
+
+    async def _request_counted(self, callers: int) -> range:
         self._in_flight += callers
         try:
-            first = int((await self._transport.call("/v1/oracle/get", {"count": count}))["first"])
+            return await self.request(callers)
         finally:
             self._in_flight -= callers
             self._request_ended.set()
-        if first <= before:
-            raise _went_back(first, self.highest)
-        self.highest = max(self.highest, first + count - 1)
-        return range(first, first + count)
 
     async def _request_for_gathered(self) -> range:
         await wait_for(self._request_ended, GATHER_MAX)
         count, self._gathered, self._unsent = self._gathered, 0, None
-        return await self.request(count, callers=count)
+        return await self._request_counted(count)
 
 
 def _went_back(received: int, highest: int) -> Error:

@@ -8,21 +8,30 @@ import math
 import socket
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
-from typing import TypeVar
+from contextlib import (
+    AbstractAsyncContextManager,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    suppress,
+)
+from typing import TYPE_CHECKING, TypeVar
 
 import aiohttp
 
 from ._clock import now, sleep
-from ._connection import Credentials
+from ._connection import Connection, Credentials
 from ._endpoints import Endpoint
 from ._pools import Pool
-from ._requests import Request, is_unapplied
-from ._responses import lines, parse, read_error, unexpected
+from ._requests import Request, is_unapplied, to_engine
+from ._responses import error_of, lines, parse, read_error, unexpected
 from ._settings import Settings
 from ._tasks import Backoff, Interrupted, Scopes, Tasks, acquire, log
 from ._wire import Json, NeedsTls, Rejected, Unrouted, decode_error
 from .errors import DeadlineExceeded, Error, Unauthenticated, Unavailable
+
+if TYPE_CHECKING:
+    from ._direct import Direct
 
 ATTEMPT_TIMEOUT = 3.0
 # Password verification is deliberately slow.
@@ -65,8 +74,8 @@ class Transport:
     how often that happened.
     """
 
-    def __init__(self, settings: Settings) -> None:
-        self.settings = settings
+    def __init__(self, settings: Settings, direct: "Direct") -> None:
+        self.settings, self.direct = settings, direct
         self.current = self.moves = 0
         self.sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
         self.renewals, self.unused = Pool(self.sockets), Pool(self.sockets, reuse=False)
@@ -97,6 +106,12 @@ class Transport:
     def is_failing(self) -> bool:
         """Whether an attempt has failed since the last success. Waiting calls are probed."""
         return bool(self._failure)
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the current endpoint is known to be a member's, and no login is due."""
+        is_logged_in = self._token is not None or not self._can_log_in()
+        return is_logged_in and self._endpoints[self.current].has_served
 
     async def close(self) -> None:
         for pool in (self._pool, self.renewals, self.unused):
@@ -146,13 +161,22 @@ class Transport:
         request = request or Request()
         retry_timeout = retry_timeout or self.settings.timeout
         deadline = now() + retry_timeout
-        if waits:
-            return await self._retry(path, body, request, deadline, idempotent, waits)
-        slots = await self._acquire_slot(path, retry_timeout)
         try:
-            return await self._retry(path, body, request, deadline, idempotent, waits)
+            if self.direct.is_on_caller:
+                if (response := self.direct.attempt(path, body, request)) is not None:
+                    return response
+                await to_engine(request.may_have_applied)
+            # A request that is sent already has nothing to queue for.
+            if waits or request.pending:
+                return await self._retry(path, body, request, deadline, idempotent, waits)
+            slots = await self._acquire_slot(path, retry_timeout)
+            try:
+                return await self._retry(path, body, request, deadline, idempotent, waits)
+            finally:
+                slots.release()
         finally:
-            slots.release()
+            if request.pending:
+                request.pending.close()
 
     async def call_in_steps(self, path: str, body: Json) -> list[Json]:
         """A write that responds until a message has `done`. Never repeated if it may have begun."""
@@ -194,9 +218,12 @@ class Transport:
                 return self._note_member(self._parse(server, await response.read()))
 
     async def stream(
-        self, path: str, body: Body, deliver: Callable[[Json], Awaitable[None]]
+        self, path: str, body: Body | list[Json], deliver: Callable[[Json], Awaitable[None]]
     ) -> None:
-        """Delivers messages until the server refuses; `body` is evaluated for each connection."""
+        """Delivers messages until the server refuses; `body` is evaluated for each connection.
+
+        A list has several messages for the server.
+        """
         backoff, warn_at = Backoff(), now() + self.settings.timeout
         while True:
             server, request = self.current, body() if callable(body) else body
@@ -288,8 +315,12 @@ class Transport:
             left = max(deadline - started, 0.1)
             # A write that cannot be repeated gains nothing from giving up early.
             allowed = min(limit, left) if idempotent else left
-            was_in_doubt, request.may_have_applied = request.may_have_applied, True
+            pending, request.pending = request.pending, None
+            was_in_doubt = request.may_have_applied and not pending
+            request.may_have_applied = True
             try:
+                if pending and (response := await self._take_over(pending, allowed)) is not None:
+                    return response
                 if waits and failures and len(self.settings.urls) == 1:
                     # Leaves a connection to a live member in the pool, which the wait then uses.
                     await self._find_live_connection()
@@ -320,6 +351,20 @@ class Transport:
                 limit = min(limit * 1.5, 30)
             failures += 1
             await backoff.pause()
+
+    async def _take_over(self, connection: Connection, limit: float) -> Json | None:
+        """Ends a direct attempt. None if its token was rejected, which `_post` can remedy."""
+        server = self.settings.urls.index(connection.url)
+        with closing(connection), suppress(Unauthenticated), self._failures(server):
+            try:
+                async with asyncio.timeout(limit):
+                    status, body, _ = await connection.response()
+            except ValueError as error:
+                raise ConnectionError("the response is not HTTP/1.1") from error
+            if status != 200:
+                raise error_of(connection.url, status, body)
+            return self._parse(server, body)
+        return None
 
     async def _find_live_connection(self) -> None:
         try:
@@ -390,7 +435,7 @@ class Transport:
 
     @asynccontextmanager
     async def _post(
-        self, server: int, path: str, body: Json, pool: Pool, announce: bool = False
+        self, server: int, path: str, body: Json | list[Json], pool: Pool, announce: bool = False
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Yields a successful response. Tries a new token once if the token is rejected."""
         for is_last in (False, True):
@@ -408,14 +453,20 @@ class Transport:
             await self._log_in(server)
 
     def _send(
-        self, server: int, path: str, body: Json, token: str | None, pool: Pool, announce: bool
+        self,
+        server: int,
+        path: str,
+        body: Json | list[Json],
+        token: str | None,
+        pool: Pool,
+        announce: bool,
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
         headers = {"Content-Type": "application/json"}
         if token:
             headers["Authorization"] = token
         if path == RENEW:
             headers["Conclave-Renewal-Events"] = "1"
-        data = json.dumps(body).encode()
+        data = "\n".join(map(json.dumps, body if isinstance(body, list) else [body])).encode()
         return pool.post(
             self.settings.urls[server] + path,
             data=aiohttp.BytesIOPayload(io.BytesIO(data)),

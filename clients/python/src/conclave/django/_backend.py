@@ -111,7 +111,7 @@ class Backend(BaseTaskBackend):
     def _show(self, number: int) -> Json | None:
         engine = self.client._inner._engine
         try:
-            jobs = engine.block(engine.call("/v1/queue/show", {"number": number}))["jobs"]
+            jobs = engine.direct.run(engine.call("/v1/queue/show", {"number": number}))["jobs"]
         except Error as error:
             # Another application's job is none of this one's results.
             if error.reason not in ("NOT_FOUND", "PERMISSION_DENIED"):
