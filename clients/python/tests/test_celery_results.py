@@ -1,9 +1,12 @@
 """Celery's results and chords."""
 
 import json
+import math
+import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +16,7 @@ from celery.app.task import Context
 from celery.exceptions import ChordError
 from celery.exceptions import TimeoutError as ResultTimeout
 from celery_harness import Project
-from harness import WAIT, Proxy, post, until
+from harness import WAIT, Balancer, Proxy, post, until
 
 from conclave.celery import _options
 from conclave.testing import Cluster
@@ -174,7 +177,39 @@ def test_waiting_for_several_results_reads_them_once(cluster: Cluster, tmp_path:
         for task_id in (ids[2], ids[1], ids[3]):
             backend.mark_as_done(task_id, 0)
         proxy.reject.add(b"/v3/kv/txn")
-        assert [task_id for task_id, _ in results] == [ids[2], ids[1], ids[3]]
+        assert sorted(task_id for task_id, _ in results) == ids[1:]
+
+
+@pytest.mark.parametrize("is_large", [False, True], ids=["small", "large"])
+def test_only_a_large_group_receives_other_results(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_large: bool
+) -> None:
+    monkeypatch.setattr("conclave.celery._backend.WATCHES_MAX", 1 if is_large else 2)
+    with Project(cluster.endpoints, tmp_path) as project:
+        backend, ids = project.app.backend, [f"{project.name}-{it}" for it in "abc"]
+        keys = list(map(backend.get_key_for_task, ids))
+        changes = backend._changes({keys[0]: "", keys[2]: ""}, math.inf, math.inf, WAIT, None)
+        assert [next(changes), next(changes)] == [(keys[0], None), (keys[2], None)]
+        backend.mark_as_done(ids[1], 0)
+        backend.mark_as_done(ids[2], 0)
+        assert next(changes)[0] == keys[1 if is_large else 2]
+        changes.close()
+
+
+def test_a_wait_for_several_results_survives_a_lost_connection(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    with Balancer(cluster.endpoints) as front, Project([front.endpoint], tmp_path) as project:
+        backend, ids = project.app.backend, [f"{project.name}-{it}" for it in range(3)]
+        backend.mark_as_done(ids[0], 0)
+        results = backend.get_many(ids, WAIT)
+        assert next(results)[0] == ids[0]
+        for task_id in (ids[2], ids[1]):
+            backend.mark_as_done(task_id, 0)
+            assert next(results)[0] == task_id
+            for connection in list(front.connections):
+                with suppress(OSError):
+                    connection.shutdown(socket.SHUT_RDWR)
 
 
 def test_chord_data_outlives_results_until_the_end(cluster: Cluster, tmp_path: Path) -> None:

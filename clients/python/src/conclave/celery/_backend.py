@@ -19,7 +19,7 @@ from .. import aio
 from .._blocking import Stream
 from .._clock import now
 from .._engine import Engine
-from .._keys import Event, KeyValue, follow, has_revision
+from .._keys import Event, KeyValue, follow_all, has_revision
 from .._tasks import log
 from .._wire import Data, Json, decode, encode, is_transient, revision_of
 from ..errors import Error, Unavailable, WaitTimeout
@@ -36,6 +36,8 @@ from ._urls import Address
 
 PREFIX = "celery/results/"
 CHORD_TTL = 7 * 86_400
+# For more results, one watch of the range around them takes the place of a watch for each.
+WATCHES_MAX = 500
 # A worker has no better use for its time in an outage than to keep a result from being lost.
 STORE_TIMEOUT = 600.0
 # The minimum retry timeout of all calls, also those that Celery makes while it ends a chord.
@@ -280,7 +282,7 @@ class Backend(KeyValueStoreBackend):
         for start in range(0, len(keys), OPERATIONS_MAX):
             txn = {"success": list(map(get, keys[start : start + OPERATIONS_MAX]))}
             call = partial(engine.call, "/v3/kv/txn", txn, None if outage else retry_timeout)
-            responses.append(engine.block(persist(call, outage)))
+            responses.append(engine.direct.run(persist(call, outage)))
         stored = (it for response in responses for it in found(response))
         values = [decode(it["value"]) if it else None for it in stored]
         return values, min(map(revision_of, responses), default=0)
@@ -301,7 +303,7 @@ class Backend(KeyValueStoreBackend):
     ) -> Json:
         engine, outage = self._client._engine, max(outage, _retry_timeout_min.get())
         write = partial(_expiry.write, engine, self._prefix, ttl, txn)
-        return engine.block(persist(write, outage, space))
+        return engine.direct.run(persist(write, outage, space))
 
 
 def _is_chord_interrupted() -> bool:
@@ -326,6 +328,9 @@ def _surviving(subject: str, is_final: bool) -> Iterator[None]:
 
 
 async def _watch(engine: Engine, keys: list[bytes], after: int) -> aio.Stream[Event]:
-    """Watches a range around the keys. Unlike `Keys.watch`, this cannot fail in an outage."""
-    span = {"key": encode(min(keys)), "range_end": encode(max(keys) + b"\0")}
-    return aio.Stream(engine, lambda emit: follow(engine.transport, span, after, emit))
+    """Watches at least these keys. Unlike `Keys.watch`, this cannot fail in an outage."""
+    if len(keys) <= WATCHES_MAX:
+        ranges = [{"key": encode(key)} for key in keys]
+    else:
+        ranges = [{"key": encode(min(keys)), "range_end": encode(max(keys) + b"\0")}]
+    return aio.Stream(engine, lambda emit: follow_all(engine.transport, ranges, after, emit))

@@ -18,7 +18,10 @@ class BackendUnavailable(BackendError, OperationalError, Unavailable):
 
 
 async def persist(call: Callable[[], Awaitable[T]], outage: float, space: float = 0) -> T:
-    """Tries for `outage` or `space` seconds. A stopping worker makes no further call."""
+    """Tries for `outage` or `space` seconds. A stopping worker makes no further call.
+
+    It suits `Direct.run` if `call` does, since a call that fails has moved to the engine.
+    """
     start, is_logged = now(), False
     while True:
         try:
