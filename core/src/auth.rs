@@ -211,6 +211,22 @@ impl Permit<'_> {
         }
     }
 
+    /// Checks read access to a set of keys, in which `first_from` finds the lowest from a key on.
+    pub(crate) fn read_each<'k>(
+        &self,
+        first_from: impl Fn(&[u8]) -> Option<&'k Bytes>,
+    ) -> Result<(), Denied> {
+        self.check(|rights| rights.reads.cover_each(&first_from))
+    }
+
+    /// The same for write access.
+    pub(crate) fn write_each<'k>(
+        &self,
+        first_from: impl Fn(&[u8]) -> Option<&'k Bytes>,
+    ) -> Result<(), Denied> {
+        self.check(|rights| rights.writes.cover_each(&first_from))
+    }
+
     /// Checks read access to all keys with this prefix.
     pub fn read_all(&self, prefix: &[u8]) -> Result<(), Denied> {
         let (key, end) = KeyRange::prefix(prefix).into_wire();

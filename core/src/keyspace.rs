@@ -69,6 +69,8 @@ pub const REVISION_FRESH: Revision = 1;
 
 /// The prefix of internal keys. Clients can read them by explicit request, but not write them.
 pub const RESERVED_PREFIX: &[u8] = b"_conclave/";
+/// The first key after all internal ones.
+const RESERVED_END: &[u8] = b"_conclave0";
 /// A range that starts with this prefix includes internal keys.
 const RESERVED: &[u8] = b"_conclave";
 
@@ -358,6 +360,15 @@ impl Keyspace {
     /// The keys bound to a session, in order.
     pub fn keys_of(&self, session: SessionId) -> impl Iterator<Item = &Bytes> {
         self.session_keys.keys_of(session)
+    }
+
+    /// The lowest key from `from` on that is bound to a session, and is not internal.
+    pub(crate) fn first_key_of(&self, session: SessionId, from: &[u8]) -> Option<&Bytes> {
+        let key = self.session_keys.first_from(session, from)?;
+        if key.starts_with(RESERVED_PREFIX) {
+            return self.session_keys.first_from(session, RESERVED_END);
+        }
+        Some(key)
     }
 
     /// The number of keys bound to a session, without scanning them.

@@ -43,6 +43,20 @@ impl RangeSet {
         }
     }
 
+    /// Whether the ranges contain every key of a set, in which `first_from` finds the lowest from a key
+    /// on. It looks at one key for each range, so a large set costs no more than a small one.
+    pub(super) fn cover_each<'k>(&self, first_from: impl Fn(&[u8]) -> Option<&'k Bytes>) -> bool {
+        let mut from = Bytes::new();
+        while let Some(key) = first_from(&from) {
+            match self.first_from(key).filter(|(start, _)| start == key) {
+                Some((_, Some(end))) => from = end,
+                Some((_, None)) => break,
+                None => return false,
+            }
+        }
+        true
+    }
+
     /// The first range that has keys from `key` on, without those before it.
     pub(super) fn first_from(&self, key: &Bytes) -> Option<(Bytes, Option<Bytes>)> {
         let is_before = |(_, end): &(_, Option<Bytes>)| end.as_ref().is_some_and(|end| end <= key);
@@ -69,6 +83,8 @@ fn half_open(key: &Bytes, end: &Bytes) -> (Bytes, Option<Bytes>) {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
 
     fn union(ranges: &[(&'static str, &'static str)]) -> RangeSet {
@@ -107,5 +123,23 @@ mod tests {
         }
         assert!(union(&[("\0", "\0")]).cover(&"\0".into(), &"\0".into()));
         assert!(!union(&[]).cover(&"a".into(), &"".into()));
+    }
+
+    #[test]
+    fn a_set_is_covered_if_each_key_is_and_takes_one_lookup_for_each_range() {
+        let ranges = union(&[("b", "d"), ("e", ""), ("g", "\0")]);
+        let all = ["a", "b", "c", "cc", "d", "e", "e\0", "g", "h"].map(Bytes::from);
+        for bits in 0..1 << all.len() {
+            let chosen = all.iter().enumerate().filter(|(at, _)| bits & 1 << at != 0);
+            let keys = Vec::from_iter(chosen.map(|(_, key)| key));
+            let lookups = Cell::new(0);
+            let is_covered = ranges.cover_each(|from| {
+                lookups.set(lookups.get() + 1);
+                keys.iter().copied().find(|key| key[..] >= *from)
+            });
+            let one_by_one = keys.iter().all(|key| ranges.cover(key, &Bytes::new()));
+            assert_eq!(is_covered, one_by_one, "{keys:?}");
+            assert!(lookups.get() <= 3);
+        }
     }
 }

@@ -1,6 +1,9 @@
 //! An index from sessions to the live keys bound to them.
 
-use std::collections::{BTreeMap, btree_map::Entry};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ops::Bound,
+};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -48,6 +51,15 @@ impl SessionKeys {
     pub(super) fn keys_of(&self, session: SessionId) -> impl Iterator<Item = &Bytes> {
         let keys = self.sessions.get(&session);
         keys.into_iter().flat_map(Keys::in_order)
+    }
+
+    /// The lowest of a session's keys from `from` on.
+    pub(super) fn first_from(&self, session: SessionId, from: &[u8]) -> Option<&Bytes> {
+        let keys = self.sessions.get(&session)?;
+        let recent = keys.recent.iter().filter(|key| key[..] >= *from);
+        let rest = keys.rest.as_ref();
+        let rest = rest.and_then(|rest| rest.range(Bound::Included(from), Bound::Unbounded).next());
+        recent.chain(rest.map(|(key, ())| key)).min()
     }
 
     pub(super) fn count(&self, session: SessionId) -> usize {
@@ -151,6 +163,9 @@ mod tests {
                 }
                 prop_assert!(index.keys_of(SESSION).eq(&set));
                 prop_assert_eq!(index.count(SESSION), set.len());
+                let from = [pick / 2];
+                let first = set.iter().find(|key| key[..] >= from[..]);
+                prop_assert_eq!(index.first_from(SESSION, &from), first);
             }
             let restored = Keys::restore(Vec::from_iter(set.clone()).into_iter());
             prop_assert_eq!(index.sessions.len(), usize::from(!set.is_empty()));

@@ -1,14 +1,11 @@
 //! Authorization for sessions and leases: one rule for every request field that refers to one. Only
 //! the secret of an unowned session overrides it.
 
-use bytes::Bytes;
-
 use super::{State, legacy::Legacy};
 use crate::{
     apply_version::UNIFIED_SESSION_ACCESS_SINCE,
     auth::{Denied, Permit},
     ids::SessionId,
-    keyspace::RESERVED_PREFIX,
     machine::Machine,
     session::Session,
 };
@@ -80,8 +77,7 @@ impl<M: Machine> State<M> {
 
     /// Checks that the caller may read all keys on a lease.
     pub(super) fn permits_keys_of(&self, permit: &Permit<'_>, id: SessionId) -> Result<(), Denied> {
-        let mut keys = self.clients_keys_of(id);
-        keys.try_for_each(|key| permit.read(key, &Bytes::new()))
+        permit.read_each(|from| self.keyspace.first_key_of(id, from))
     }
 
     /// `None` if there is no such session, or the caller may do everything.
@@ -108,13 +104,6 @@ impl<M: Machine> State<M> {
     }
 
     fn check_keys(&self, permit: &Permit<'_>, id: SessionId) -> Result<(), Denied> {
-        let mut keys = self.clients_keys_of(id);
-        keys.try_for_each(|key| permit.write(key, &Bytes::new()))
-    }
-
-    /// The keys on a lease, excluding internal ones.
-    fn clients_keys_of(&self, id: SessionId) -> impl Iterator<Item = &Bytes> {
-        let keys = self.keyspace.keys_of(id);
-        keys.filter(|key| !key.starts_with(RESERVED_PREFIX))
+        permit.write_each(|from| self.keyspace.first_key_of(id, from))
     }
 }
