@@ -231,7 +231,7 @@ impl Index {
             let before = queue.groups.next_due();
             change(queue, &self.jobs);
             self.timers
-                .move_groups(&queue.name, before, queue.groups.next_due());
+                .set_groups_due(&queue.name, before, queue.groups.next_due());
         });
     }
 

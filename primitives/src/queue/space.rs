@@ -71,14 +71,14 @@ impl Commands<'_, '_> {
                 finished.replacement_index_bytes += cost::QUEUE_BYTES;
             }
         }
-        if let Some(group_bytes) = new_group_bytes(job, index) {
-            bytes += group_bytes;
-            if let Some(finished) = growth
-                .finished
-                .as_mut()
-                .filter(|it| it.groups.contains(&job.group))
-            {
-                finished.replacement_index_bytes += group_bytes;
+        if !job.group.is_empty() && index.is_none_or(|it| it.group(&job.group).is_none()) {
+            let record = index.map_or(0, |index| index.unused_reserve(&job.group));
+            bytes += cost::GROUP_BYTES + record;
+            if let Some(finished) = &mut growth.finished {
+                finished.reserved_bytes += record.cast_signed();
+                if finished.groups.contains(&job.group) {
+                    finished.replacement_index_bytes += cost::GROUP_BYTES;
+                }
             }
         }
         growth.new_indexes += bytes;
@@ -198,17 +198,6 @@ impl Commands<'_, '_> {
             Rules::V6 => true,
         }
     }
-}
-
-/// What a job's group adds if the job is its first: its index, and under a group rate its record.
-fn new_group_bytes(job: &Job, index: Option<&QueueIndex>) -> Option<u64> {
-    if job.group.is_empty() || index.is_some_and(|it| it.group(&job.group).is_some()) {
-        return None;
-    }
-    let groups = index.map(|index| &index.groups);
-    let reserves = groups.is_some_and(|it| it.has_rate() && it.get(&job.group).is_none());
-    let record = cost::of_group_record(&job.queue, &job.group);
-    Some(cost::GROUP_BYTES + u64::from(reserves) * record)
 }
 
 /// At most `bytes` of a longer text. Errors start with their cause, but tracebacks end with it.

@@ -73,7 +73,8 @@ struct Claimable {
 }
 
 impl Claims {
-    /// Whether it has claimed a job of this queue.
+    /// Whether it has claimed a job of this queue. The server rejects a repeated name, but applying
+    /// must be safe with any command.
     fn has_visited(&self, queue: &str) -> bool {
         let mut jobs = self.taken.iter().flat_map(|taken| &taken.job);
         jobs.any(|job| job.queue == queue)

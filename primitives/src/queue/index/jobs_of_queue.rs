@@ -150,6 +150,15 @@ impl QueueIndex {
         self.groups.get(name).filter(|group| !group.is_empty())
     }
 
+    /// What this group reserves, while it has jobs, for a record that does not exist.
+    pub(in crate::queue) fn unused_reserve(&self, group: &str) -> u64 {
+        if self.groups.has_rate() && self.groups.get(group).and_then(Group::record).is_none() {
+            cost::of_group_record(&self.name, group)
+        } else {
+            0
+        }
+    }
+
     /// Whether it has jobs, settings or records of groups. The index of any other queue is not
     /// counted: idle ones are few, and one with only waits is a cost of those.
     pub(in crate::queue) fn is_stored(&self) -> bool {

@@ -108,7 +108,7 @@ impl Timers {
     }
 
     /// Notes that a queue's groups are first due at another time.
-    pub(in crate::queue) fn move_groups(
+    pub(in crate::queue) fn set_groups_due(
         &mut self,
         queue: &Arc<str>,
         before: Option<LogTime>,

@@ -59,6 +59,10 @@ pub(super) struct Finished {
     /// `groups` in another queue. This is not treated as growth: such an index takes the place of
     /// the old queue's or group's, which is freed only when its last job has moved on.
     pub(super) replacement_index_bytes: u64,
+    /// What their new groups reserve for a record under a group rate, less what the ended groups had
+    /// reserved. Up to the mark this is not treated as growth either, since the record of an ended
+    /// group is freed only when its bucket is full.
+    pub(super) reserved_bytes: i64,
     /// What the index needs for the follow-up jobs' labels: their groups, unique keys and batches.
     pub(super) new_label_bytes: u64,
 }
@@ -98,11 +102,12 @@ impl Commands<'_, '_> {
         growth: &mut Growth,
     ) -> Result<Numbers, Error> {
         self.count_ended_batches(finished, &jobs, growth);
-        let groups = self.count_ended_groups(finished, &jobs, growth);
+        let (groups, released_bytes) = self.count_ended_groups(finished, &jobs, growth);
         growth.finished = Some(Box::new(Finished {
             by_queue: growth.by_queue.clone(),
             groups,
             replacement_index_bytes: 0,
+            reserved_bytes: -released_bytes,
             new_label_bytes: 0,
         }));
         let numbers = self.put_all(jobs, growth)?;
@@ -113,13 +118,14 @@ impl Commands<'_, '_> {
     }
 
     /// Counts as freed the index of each group that the `finished` jobs leave empty, unless one of
-    /// the `next` jobs joins it. Returns the names of the finished jobs' other groups.
+    /// the `next` jobs joins it. Returns the names of the finished jobs' other groups, and the space
+    /// that the ended ones had reserved for their records.
     fn count_ended_groups(
         &self,
         finished: &[JobNumber],
         next: &[NewJob],
         growth: &mut Growth,
-    ) -> BTreeSet<String> {
+    ) -> (BTreeSet<String>, i64) {
         let mut left = BTreeMap::new();
         // A job that was replaced runs again, and so has a state that is not final.
         let has_left = |number: &&JobNumber| {
@@ -144,10 +150,16 @@ impl Commands<'_, '_> {
         let ended = left.extract_if(.., |(queue, group), jobs| {
             *jobs == 0 && !joined.contains(&(&queue[..], *group))
         });
-        for ((queue, _), _) in ended {
-            growth.add(queue, Gain::overhead(-cost::GROUP_BYTES.cast_signed()));
+        let mut released_bytes = 0;
+        for ((queue, group), _) in ended {
+            let index = self.index.queue(queue);
+            let reserve = index.map_or(0, |index| index.unused_reserve(group));
+            let freed = (cost::GROUP_BYTES + reserve).cast_signed();
+            growth.add(queue, Gain::overhead(-freed));
+            released_bytes += reserve.cast_signed();
         }
-        left.into_keys().map(|(_, it)| it.to_owned()).collect()
+        let others = left.into_keys().map(|(_, group)| group.to_owned());
+        (others.collect(), released_bytes)
     }
 
     fn count_ended_batches(&self, finished: &[JobNumber], next: &[NewJob], growth: &mut Growth) {
@@ -222,8 +234,9 @@ impl SpaceCheck<'_> {
         let freed = self.freed(|it| self.size(it) >= size || planted!(LetAStuckStageGrow));
         let is_large = |queue: &str| !self.room.is_small(self.size(queue));
         let gained = self.growth.sum(is_large, |it| self.resource.of_gain(it));
-        let enqueued =
-            gained + self.freed(is_large) - self.in_memory(self.finished.replacement_index_bytes);
+        let reserved = self.finished.reserved_bytes.max(0).cast_unsigned();
+        let exempt = self.in_memory(self.finished.replacement_index_bytes + reserved);
+        let enqueued = gained + self.freed(is_large) - exempt;
         freed > 0 && enqueued <= freed + planted!(ForbidALongerName, 0, little(freed))
     }
 

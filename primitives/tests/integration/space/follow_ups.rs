@@ -1,6 +1,7 @@
 //! Pipelines and cycles without room.
 
-use conclave_proto::internal::{Marks, QueueDisk, queue_disk::Bound};
+use conclave_core::apply_version::GROUP_LIMITS_SINCE;
+use conclave_proto::internal::{GroupRate, Marks, QueueDisk, queue_disk::Bound};
 
 use super::*;
 
@@ -144,4 +145,54 @@ fn beyond_its_mark_a_follow_up_job_may_gain_labels() {
     let mut next = job("next", 100);
     (next.key, next.group) = ("order-1".to_owned(), "customer-1".to_owned());
     assert!(driver.follow("first", vec![next]));
+}
+
+/// A full cluster in which each job of `first` has a group, and groups in `limited` have a rate.
+fn full_with_a_group_rate(limited: &str) -> (Driver, usize) {
+    let mut driver = Driver::at_version(GROUP_LIMITS_SINCE);
+    driver.quota_bytes = QUOTA;
+    let settings = Some(Queue {
+        group_rate: Some(GroupRate {
+            rate_max: Some(5),
+            ..GroupRate::default()
+        }),
+        ..Queue::default()
+    });
+    let queue = limited.to_owned();
+    let configure = Command::Configure(QueueConfigure { queue, settings });
+    driver.try_queue(configure).unwrap();
+    let count = driver.fill(|at| grouped("first", at));
+    driver.fill(|at| grouped("next", 1_000 + at));
+    (driver, count)
+}
+
+fn grouped(queue: &str, group: usize) -> NewJob {
+    NewJob {
+        group: group.to_string(),
+        ..job(queue, 100)
+    }
+}
+
+#[test]
+fn a_group_rate_stops_no_pipeline_whose_buckets_refill() {
+    for (limited, next) in [("next", "next"), ("first", "first")] {
+        let (mut driver, count) = full_with_a_group_rate(limited);
+        for at in count..count + 30 {
+            assert!(
+                driver.follow("first", vec![grouped(next, at)]),
+                "job {at} for {next}"
+            );
+            assert!(next == "first" || driver.follow("next", Vec::new()));
+            driver.pass(200);
+        }
+    }
+}
+
+#[test]
+fn the_records_that_a_cycle_leaves_behind_stop_at_the_mark() {
+    let (mut driver, count) = full_with_a_group_rate("first");
+    driver.marks.as_mut().unwrap().follow_ups_bytes = QUOTA * 31 / 32;
+    let moves = |at: &usize| driver.follow("first", vec![grouped("first", *at)]);
+    let moved = (count..count + 100).take_while(moves).count();
+    assert!((1..100).contains(&moved), "{moved}");
 }
