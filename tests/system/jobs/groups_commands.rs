@@ -108,8 +108,7 @@ async fn a_paused_group_is_explained_left_by_a_drain_and_resumed() {
     ok(&cluster, "resume q --group acme").await;
     ok(&cluster, "put q z --group acme").await;
     let script = r#"echo "$CONCLAVE_JOB"
-        conclave queue pause "$CONCLAVE_QUEUE" --group "$CONCLAVE_JOB_GROUP" --for 1h
-        exit 75"#;
+        conclave queue pause "$CONCLAVE_QUEUE" --group="$CONCLAVE_JOB_GROUP" --for 1h && exit 75"#;
     let work = "queue work q --drain --snooze 1ms -- sh -c".split(' ');
     let worked = cluster.run(work.chain([script])).await;
     assert_eq!((worked.code, &worked.stdout[..]), (0, "1\n"), "{worked:?}");

@@ -102,7 +102,7 @@ async fn next_claim(
             return Ok(None);
         }
         let jobs = all_jobs(admin, name).await?;
-        if jobs.iter().any(|job| job.status() == JobStatus::Ready) {
+        if jobs.iter().any(can_start_soon) {
             return Ok(queue.take().wait(READY_WAIT).await?.pop());
         }
         match clock.skip_to_next(&jobs) {
@@ -113,6 +113,12 @@ async fn next_claim(
             None => return Ok(None),
         }
     }
+}
+
+/// Passes over a group with a slow rate, which must not end the drain of the others.
+fn can_start_soon(job: &JobInfo) -> bool {
+    let left_ms = job.group_info.as_ref().map_or(0, |group| group.left_ms());
+    job.status() == JobStatus::Ready && Duration::from_millis(left_ms) <= READY_WAIT
 }
 
 async fn all_jobs(admin: &QueueAdmin, queue: &str) -> Result<Vec<JobInfo>, Error> {
@@ -139,8 +145,9 @@ impl Wait {
     /// What a job waits for, and for how many more milliseconds.
     fn all_of(job: &JobInfo) -> impl Iterator<Item = (Wait, u64)> {
         let is_postponed = matches!(job.status(), JobStatus::Delayed | JobStatus::Retrying);
-        let delay = is_postponed.then(|| (Wait::Job(job.number), job.left_ms()));
         let paused = job.group_info.as_ref().filter(|group| group.paused);
+        let is_stopped = paused.is_some_and(|group| group.left_ms.is_none());
+        let delay = (is_postponed && !is_stopped).then(|| (Wait::Job(job.number), job.left_ms()));
         let pause =
             paused.and_then(|group| Some((Wait::Group(group.name.clone()), group.left_ms?)));
         delay.into_iter().chain(pause)

@@ -29,10 +29,8 @@ pub(super) async fn pause(
         Some(duration) => queues.pause_group_for(queue, group, duration).await?,
         None => queues.pause_group(queue, group).await?,
     }
-    if let Some(before) = before
-        && duration != Some(Duration::ZERO)
-    {
-        surprises::paused_group(&before, duration.is_some());
+    if let Some(before) = before {
+        surprises::paused_group(&before, duration);
     }
     Ok(())
 }

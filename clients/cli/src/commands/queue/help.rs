@@ -148,8 +148,7 @@ Examples:
   conclave queue pause hooks --group acme --for 1h
 
 A command under `conclave queue work --snooze 1s` that is told to retry after a minute:
-  conclave queue pause \"$CONCLAVE_QUEUE\" --group \"$CONCLAVE_JOB_GROUP\" --for 60s
-  exit 75";
+  conclave queue pause \"$CONCLAVE_QUEUE\" --group=\"$CONCLAVE_JOB_GROUP\" --for 60s && exit 75";
 
 pub(super) const LIMIT: &str = "\
 The limits apply at once, also to jobs that already wait, and running jobs go on. Omitted limits are

@@ -190,6 +190,12 @@ fn unpause(queue: &str, job: &JobInfo) -> Option<String> {
     let group = job.group_info.as_ref();
     let group = group.filter(|group| group.paused && group.left_ms.is_none())?;
     let queue = shell_word(queue);
+    if output::plain(&group.name) != group.name {
+        // A command with the printable form of the name would resume another group.
+        return Some(format!(
+            "`conclave queue groups {queue} --paused -o json` has its exact name"
+        ));
+    }
     // After a space, a name that begins with a dash would be taken for a flag.
     let separator = if group.name.starts_with('-') {
         '='

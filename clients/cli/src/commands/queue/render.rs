@@ -87,7 +87,10 @@ pub(super) fn problems(queue: &QueueInfo) -> Vec<&'static str> {
         (queue.at_concurrency_limit, "concurrency limit"),
         (queue.at_rate_limit, "rate limit"),
         (
-            queue.blocked > queue.held && queue.waiting > 0 && !settings.paused(),
+            queue.blocked > queue.held
+                && queue.waiting > 0
+                && !settings.paused()
+                && queue.paused_groups == 0,
             "groups wait",
         ),
         (queue.paused_groups > 0, "groups paused"),

@@ -82,9 +82,12 @@ fn report_group(group: &GroupInfo, what: &str) {
     output::report_line(&format!("the group `{name}` {what}"));
 }
 
-pub(super) fn paused_group(before: &GroupInfo, has_end: bool) {
-    if has_end && before.paused && before.left_ms.is_none() {
-        report_group(before, "already has a pause without an end, which stays");
+pub(super) fn paused_group(before: &GroupInfo, duration: Option<Duration>) {
+    let left = before.left_ms.map_or(Duration::MAX, Duration::from_millis);
+    if duration == Some(Duration::ZERO) {
+        output::report_line("--for 0 pauses nothing");
+    } else if before.paused && duration.is_some_and(|duration| duration < left) {
+        report_group(before, "already has a longer pause, which stays");
     } else if before.waiting + before.claimed + before.dead == 0 {
         report_group(before, "has no jobs; the pause applies to later ones");
     }

@@ -57,6 +57,15 @@ struct SignalState {
 pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> {
     let mut signals = Signals::new()?;
     let client = connect(global)?;
+    if args
+        .then
+        .as_ref()
+        .is_some_and(|next| args.queues.contains(next))
+    {
+        output::report_line(
+            "--then names one of this worker's queues, so it will run its own output",
+        );
+    }
     let args = Rc::new(args);
     let options = SessionOptions {
         ttl: args.ttl,
