@@ -146,6 +146,23 @@ def test_releases_alone_get_a_connection(client: Client, name: str) -> None:
     until(has_released_directly)
 
 
+def test_a_rejection_is_final_and_keeps_the_connection(client: Client, name: str) -> None:
+    line, transport = line_of(client), client._inner._engine.transport
+    with mock.patch.object(transport, "_send", wraps=transport._send) as sent:
+        with pytest.raises(conclave.Conflict):
+            client.counter(name).add(max=0)
+        with pytest.raises(conclave.LockLost):
+            client.keys.put(name, "x", guard=conclave.Guard(name, 1))
+    assert name not in str(sent.call_args_list) and not line.is_retired
+
+
+def test_calls_for_keys_keep_the_leaders_connection(cluster: Cluster, name: str) -> None:
+    with conclave.connect(cluster.endpoints * 2) as client:
+        line = line_of(client)
+        client.keys.get(name)
+        assert not line.is_retired
+
+
 def version(client: Client, key: str) -> int:
     return found.version if (found := client.keys.get(key)) else 0
 

@@ -41,6 +41,19 @@ class Response(NamedTuple):
     is_last: bool
 
 
+class Answered:
+    """Stands in for a `Connection` whose response is complete, so that it can serve other calls."""
+
+    def __init__(self, url: str, response: Response) -> None:
+        self.url, self._response = url, response
+
+    async def response(self) -> Response:
+        return self._response
+
+    def close(self) -> None:
+        pass
+
+
 class Connection:
     """For one thread at a time. Fails with `OSError`, or `ValueError` if it cannot use HTTP."""
 

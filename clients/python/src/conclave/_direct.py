@@ -6,8 +6,8 @@ that succeeds within `PATIENCE`, the call ends without the engine.
 
 At the first step that cannot be done so, the same coroutine moves to the engine's loop, and stays
 there. So failover, logins, deadlines and errors remain the engine's job, and so does connecting,
-which can hang. The engine repeats a failed or late attempt that has a request ID. Any other may
-not be safe to repeat, so the engine reads its outcome as that of its own first attempt.
+which can hang. The engine treats the outcome of a direct attempt as that of its own first one. But
+if a request has an ID and no response, it repeats it at once, which is safe.
 """
 
 import _thread
@@ -21,16 +21,16 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._clock import now, sleep
-from ._connection import Connection, Credentials
+from ._connection import Answered, Connection, Credentials
 from ._deadlines import current_deadline
 from ._pools import CONNECT_TIMEOUT
 from ._requests import Request
-from ._responses import error_of, parse
+from ._responses import error_of, member_error, parse
 from ._tasks import log
 from ._threads import active_gevent
 from ._transport import LARGE_BODY, Body, Transport
 from ._wire import Json
-from .errors import Error
+from .errors import Error, Unauthenticated, Unavailable
 
 if TYPE_CHECKING:
     from ._engine import Engine
@@ -171,7 +171,7 @@ class Line:
     """
 
     _connection: Connection
-    _leader: str | None
+    _term: str | None
 
     def __init__(self) -> None:
         self.used = now()
@@ -180,7 +180,7 @@ class Line:
         self._turn.acquire()
 
     def open(self, connect: Callable[[], tuple[Connection, str | None]]) -> None:
-        self._connection, self._leader = connect()
+        self._connection, self._term = connect()
         self.used = now()
         self._release()
 
@@ -193,38 +193,33 @@ class Line:
         return self._turn.acquire(blocking=False)
 
     def attempt(self, path: str, data: bytes, request: Request) -> Json | None:
-        """Returns None if the engine must take over.
-
-        If the request was sent and has no ID, it then keeps the connection, as `pending`.
-        """
-        is_intact = False
+        """Returns None if the engine must take over, and sets `request.pending` for it."""
+        connection, is_intact = self._connection, False
         try:
-            self._connection.check()
+            connection.check()
             request.may_have_applied = True
-            response = self._exchange(path, data, request)
-            is_intact = self._leader in (None, _header(response, "leader_id"))
+            reply = connection.post(path, data, PATIENCE)
+            if reply.status != 200:
+                rejection = error_of(connection.url, reply.status, reply.body)
+                request.may_have_applied = rejection.may_have_applied
+                request.pending = Answered(connection.url, reply)
+                is_intact = _is_ordinary(member_error(reply.body))
+                return None
+            response = parse(connection.url, reply.body)
+            is_intact = self._term in (None, _term_of(response))
             self.used, self.has_served = now(), True
             return response
         except (OSError, ValueError, Error) as error:
             if _is_from_the_program(error):
                 raise
             if request.may_have_applied and not request.number:
-                request.pending = self._connection
+                request.pending = connection
             return None
         finally:
             if not is_intact:
                 self.is_retired = True
-            if not request.pending:
+            if request.pending is not connection:
                 self._release()
-
-    def _exchange(self, path: str, data: bytes, request: Request) -> Json:
-        status, body, _ = self._connection.post(path, data, PATIENCE)
-        if status == 200:
-            return parse(self._connection.url, body)
-        rejection = error_of(self._connection.url, status, body)
-        if request.number:
-            request.may_have_applied = rejection.may_have_applied
-        raise rejection
 
     def retire(self) -> None:
         self.is_retired = True
@@ -251,19 +246,30 @@ def _rest_of(work: Any) -> Generator[Any, Any, Any]:
 def _connect(transport: Transport, credentials: Credentials) -> tuple[Connection, str | None]:
     """Connects to the leader if it is an endpoint, since a follower would forward each call.
 
-    Also returns the leader's ID, unless there is no choice of endpoints.
+    Also returns the leader's term, unless there is no choice of endpoints.
     """
-    urls, first, leader = transport.settings.urls, transport.current, None
+    urls, first, term = transport.settings.urls, transport.current, None
     for url in urls[first:] + urls[:first] if len(urls) > 1 else ():
         with suppress(OSError, ValueError, Error), ExitStack() as closing:
             connection = Connection(url, credentials, transport.sockets)
             closing.callback(connection.close)
             status = parse(url, connection.post("/v1/cluster/status", b"{}", CONNECT_TIMEOUT).body)
-            leader = _header(status, "leader_id") or leader
+            leader = _header(status, "leader_id")
+            term = _term_of(status) if leader else term
             if leader and leader == _header(status, "member_id"):
                 closing.pop_all()
-                return connection, leader
-    return Connection(urls[first], credentials, transport.sockets), leader
+                return connection, term
+    return Connection(urls[first], credentials, transport.sockets), term
+
+
+def _is_ordinary(rejection: Error | None) -> bool:
+    """Whether a member has rejected only this request, and the connection suits further ones."""
+    return rejection is not None and not isinstance(rejection, Unavailable | Unauthenticated)
+
+
+def _term_of(response: Json) -> str | None:
+    """Unlike the leader's ID, it is also in the responses of the etcd API."""
+    return _header(response, "term") or _header(response, "raft_term")
 
 
 def _header(response: Json, field: str) -> str | None:

@@ -5,7 +5,7 @@ import itertools
 import types
 from collections.abc import Generator
 
-from ._connection import Connection
+from ._connection import Answered, Connection
 from ._wire import Json
 
 UNFINISHED_MAX = 4096
@@ -19,8 +19,8 @@ class Request:
     """Zero until it has begun."""
     may_have_applied = False
     """False only while no attempt is under way, and all earlier ones were refused."""
-    pending: Connection | None = None
-    """The connection of a direct attempt whose outcome the engine has yet to read."""
+    pending: Connection | Answered | None = None
+    """A direct attempt whose outcome the engine has yet to read."""
 
 
 @types.coroutine

@@ -36,13 +36,20 @@ async def read_error(endpoint: Endpoint, response: aiohttp.ClientResponse) -> Er
     return error_of(endpoint.url, response.status, text, endpoint.has_served)
 
 
-def error_of(url: str, status: int, text: bytes, has_served: bool = True) -> Error:
+def member_error(text: bytes) -> Error | None:
+    """The error in the body of a rejection, if that is a member's."""
     with suppress(Unavailable):
-        body = parse(url, text)
+        body = parse("", text)
         body = body["error"] if isinstance(body.get("error"), dict) else body
         # Some proxies also respond in JSON, but not with a gRPC code.
         if "message" in body and (body.get("code") or body.get("grpc_code")) in range(1, 17):
             return decode_error(body)
+    return None
+
+
+def error_of(url: str, status: int, text: bytes, has_served: bool = True) -> Error:
+    if error := member_error(text):
+        return error
     detail = f"HTTP {status} {_excerpt(text)}".rstrip()
     if status == 413:
         return invalid(f"{url}: {detail}", "REQUEST_TOO_LARGE")

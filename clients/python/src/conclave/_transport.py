@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, TypeVar
 import aiohttp
 
 from ._clock import now, sleep
-from ._connection import Connection, Credentials
+from ._connection import Answered, Connection, Credentials
 from ._endpoints import Endpoint
 from ._pools import Pool
 from ._requests import Request, is_unapplied, to_engine
@@ -352,7 +352,7 @@ class Transport:
             failures += 1
             await backoff.pause()
 
-    async def _take_over(self, connection: Connection, limit: float) -> Json | None:
+    async def _take_over(self, connection: Connection | Answered, limit: float) -> Json | None:
         """Ends a direct attempt. None if its token was rejected, which `_post` can remedy."""
         server = self.settings.urls.index(connection.url)
         with closing(connection), suppress(Unauthenticated), self._failures(server):
