@@ -14,8 +14,8 @@ import (
 	"conclave.example/conclave/conclavetest"
 )
 
-// mockCustomers answers the first call for "a1" with a 429, and sends the body of each call to the channel.
-func mockCustomers(t *testing.T) <-chan string {
+// mockCustomers answers the first call for "a1" with this status, and sends the body of each call to the channel.
+func mockCustomers(t *testing.T, status int) <-chan string {
 	calls, limits := make(chan string, 100), make(chan string, 1)
 	limits <- "3600"
 	close(limits)
@@ -24,7 +24,7 @@ func mockCustomers(t *testing.T) <-chan string {
 		if string(body) == "a1" {
 			if seconds, isLimited := <-limits; isLimited {
 				w.Header().Set("Retry-After", seconds)
-				w.WriteHeader(http.StatusTooManyRequests)
+				w.WriteHeader(status)
 			}
 		}
 		calls <- string(body)
@@ -58,7 +58,7 @@ func expect(t *testing.T, calls <-chan string, events ...string) {
 }
 
 func TestRetryAfterPausesOneCustomer(t *testing.T) {
-	client, calls := conclavetest.NewClient(t), mockCustomers(t)
+	client, calls := conclavetest.NewClient(t), mockCustomers(t, http.StatusTooManyRequests)
 	hooks := client.Queue("hooks")
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -75,7 +75,7 @@ func TestRetryAfterPausesOneCustomer(t *testing.T) {
 		t.Fatalf("got %v and the error %v", group, err)
 	}
 
-	calls = mockCustomers(t)
+	calls = mockCustomers(t, http.StatusServiceUnavailable)
 	drained, err := conclavetest.Drain(t.Context(), hooks, deliver)
 	if err != nil || drained.Snoozed != 1 || drained.Completed != 2 {
 		t.Fatalf("got %+v and the error %v", drained, err)

@@ -13,9 +13,11 @@ import java.util.concurrent.LinkedBlockingQueue;
 
 /** A mock of the servers that receive webhooks. */
 final class Customers implements AutoCloseable {
+  private record Rejection(int status, String retryAfter) {}
+
   private final HttpServer server = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
   private final BlockingQueue<String> bodies = new LinkedBlockingQueue<>();
-  private final BlockingQueue<String> rejections = new LinkedBlockingQueue<>();
+  private final BlockingQueue<Rejection> rejections = new LinkedBlockingQueue<>();
 
   Customers() throws IOException {
     server.createContext("/", this::respond);
@@ -26,9 +28,9 @@ final class Customers implements AutoCloseable {
     return URI.create("http://127.0.0.1:" + server.getAddress().getPort() + "/hook");
   }
 
-  /** Responds to one more call with the status 429. */
-  void rejectNext(String retryAfter) {
-    rejections.add(retryAfter);
+  /** Responds to one more call with this status. */
+  void rejectNext(int status, String retryAfter) {
+    rejections.add(new Rejection(status, retryAfter));
   }
 
   /** Waits for the next calls, which must have these bodies. */
@@ -45,12 +47,12 @@ final class Customers implements AutoCloseable {
 
   private void respond(HttpExchange exchange) throws IOException {
     try (exchange) {
-      String retryAfter = rejections.poll();
+      Rejection rejection = rejections.poll();
       bodies.add(new String(exchange.getRequestBody().readAllBytes(), UTF_8));
-      if (retryAfter != null) {
-        exchange.getResponseHeaders().set("Retry-After", retryAfter);
+      if (rejection != null) {
+        exchange.getResponseHeaders().set("Retry-After", rejection.retryAfter);
       }
-      exchange.sendResponseHeaders(retryAfter == null ? 204 : 429, -1);
+      exchange.sendResponseHeaders(rejection == null ? 204 : rejection.status, -1);
     }
   }
 }

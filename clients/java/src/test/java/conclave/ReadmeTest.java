@@ -94,7 +94,7 @@ class ReadmeTest {
     try (var customers = new Customers();
         var loader = new URLClassLoader(new URL[] {classes.toUri().toURL()})) {
       String path = classes + File.pathSeparator + Pages.jars("conclave|jackson-(?!datatype)");
-      customers.rejectNext("3600");
+      customers.rejectNext(429, "3600");
       hooks.putAll(List.of(NewJob.of("a1").group("acme"), NewJob.of("a2").group("acme")));
       launch(cluster, "-cp", path, "Webhooks", "" + customers.url(), "" + customers.url());
       customers.expect("a1");
@@ -108,8 +108,8 @@ class ReadmeTest {
       var handler =
           (Worker.Handler)
               recipe.newInstance(HttpClient.newHttpClient(), Map.of("acme", customers.url()));
-      customers.rejectNext("Fri, 31 Dec 2100 23:59:59 GMT");
-      customers.rejectNext("soon");
+      customers.rejectNext(503, "Fri, 31 Dec 2100 23:59:59 GMT");
+      customers.rejectNext(429, "soon");
       assertEquals("2 completed, 0 failed: []", Testing.drain(hooks, handler).toString());
       customers.expect("a1", "a1", "a1", "a2");
     }
