@@ -51,6 +51,37 @@ func TestUnreachableClusterFailsWithoutEffect(t *testing.T) {
 	}
 }
 
+func TestDeadlineOfAPutSaysWhetherTheJobMayExist(t *testing.T) {
+	ctx, name := begin(t)
+	p, direct := startProxy(t), shared.Client(t).Queue(name)
+	p.config.Session.TTL = 10 * testTimeout
+	client := connect(t, p.config)
+	client.SetAttemptTimeout(testTimeout)
+	queue, task := client.Queue(name), conclave.NewTask[none, none]("ping", name)
+	must(queue.Put(ctx, conclave.NewJob{}))(t)
+	mayExist := func(put func(context.Context) error) bool {
+		limited, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+		defer cancel()
+		err := put(limited)
+		is(t, err, context.DeadlineExceeded)
+		return conclave.MayHaveApplied(err)
+	}
+	put := func(ctx context.Context) error { return errOf(queue.Put(ctx, conclave.NewJob{})) }
+	enqueue := func(ctx context.Context) error { return errOf(task.Enqueue(ctx, client, none{})) }
+
+	p.isMute.Store(true)
+	eventually(t, func() bool { return mayExist(put) }) // On a busy machine, the deadline may precede the send.
+	eventually(t, func() bool { return must(direct.Info(ctx))(t).Ready == 2 })
+
+	p.disconnect()
+	eventually(t, func() bool { return !mayExist(put) }) // An attempt may still use the old connection.
+	equal(t, mayExist(enqueue), false)
+
+	p.isDown.Store(false)
+	ok(t, put(ctx))
+	equal(t, must(direct.Info(ctx))(t).Ready, 3)
+}
+
 func TestSecondCloseDoesNotAbortTheFirst(t *testing.T) {
 	ctx, name := begin(t)
 	p := startProxy(t)

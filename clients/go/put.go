@@ -57,6 +57,9 @@ type NewJob struct {
 // Put enqueues a job and returns its number. It enqueues it once, even if responses are lost.
 // Concurrent calls may share a request, but each has its own outcome. The job gets the trace context of
 // ctx; see [WithTraceContext].
+//
+// In an outage, it keeps trying until ctx ends or the session is lost. [MayHaveApplied] tells whether the job may
+// exist after an error.
 func (q Queue) Put(ctx context.Context, job NewJob) (uint64, error) {
 	numbers, err := q.PutAll(ctx, job)
 	if err != nil {

@@ -97,6 +97,11 @@ public final class Client implements AutoCloseable {
 
   /**
    * Like {@link #lock(String)}, but returns nothing once the wait, which may be zero, has passed.
+   *
+   * <p>The cluster times the wait, and only it knows whether the lock is held. So in an outage the
+   * call keeps trying for up to the wait plus {@link Settings#timeout}, and then throws {@link
+   * UnavailableException}. By default, a wait of 1 s can thus take 16 s. {@link #within} sets a
+   * firm limit.
    */
   public Optional<Grant> tryLock(String name, Duration wait) throws InterruptedException {
     return tryLock(LockSpec.exclusive(name), wait);

@@ -37,6 +37,9 @@ public final class JobQueue {
 
   /**
    * Enqueues a job exactly once, and returns its number. After an interrupt, it may be enqueued.
+   *
+   * <p>In an outage, it keeps trying until the session is lost. {@link Client#within} limits that,
+   * and {@link ConclaveException#mayHaveApplied} then tells whether the job may exist.
    */
   public long put(NewJob job) throws InterruptedException {
     return putAll(List.of(job)).get(0);

@@ -46,6 +46,7 @@ public final class LockView implements Lock {
     return Time.uninterruptibly(() -> tryLock(0, TimeUnit.SECONDS));
   }
 
+  /** In an outage, it takes longer and then throws, like {@link Client#tryLock}. */
   @Override
   public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
     return enter(Time.millis(Duration.ofNanos(Math.max(unit.toNanos(time), 0))));

@@ -12,6 +12,8 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
 import java.io.IOException;
+import java.net.InetAddress;
+import java.net.ServerSocket;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.Collections;
@@ -57,6 +59,36 @@ class FaultsTest {
     working.assertInterruptible();
     eventually(() -> stats(client, "rejected").path("claimed").asInt() == 0);
     assertEquals(1, stats(client, "rejected").at("/totals/failed").asInt());
+  }
+
+  @Test
+  void theDeadlineOfAPutSaysWhetherTheJobMayExist(TestCluster cluster, Client other)
+      throws Exception {
+    record Mail(String to) {}
+    JobQueue queue = client.queue("bounded");
+    var task = new Task<>("mail", "refused", Mail.class, Void.class);
+    queue.put("first");
+
+    relay.inject(LOSE_RESPONSE, "queue/submit");
+    eventually(() -> mayExistAfterDeadline(() -> queue.put("sent")));
+    eventually(() -> other.queue("bounded").stats().ready() > 1);
+
+    int port = relay.port();
+    relay.close();
+    relay.disconnect();
+    // An attempt may still use an old connection, or be under way at the deadline.
+    eventually(() -> !mayExistAfterDeadline(() -> client.queue("refused").put("")));
+    eventually(() -> !mayExistAfterDeadline(() -> task.enqueue(client, new Mail("ann"))));
+
+    relay = new Relay(cluster, new ServerSocket(port, 500, InetAddress.getByName("127.0.0.1")));
+    queue.put("last");
+    assertEquals(0, other.queue("refused").stats().ready());
+  }
+
+  private static boolean mayExistAfterDeadline(Client.Calls<Long> put) {
+    var limit = Duration.ofMillis(200);
+    return assertThrows(UnavailableException.class, () -> Client.within(limit, put))
+        .mayHaveApplied();
   }
 
   @Test
