@@ -21,6 +21,8 @@ use crate::{
     primitives::election::{Campaign, Leadership, stand_by},
     queue::work::Worker,
     session::{Session, SessionOptions},
+    session_state::Micros,
+    transport::Transport,
 };
 
 /// The pause between attempts to open a session, each of which retries for five seconds.
@@ -30,9 +32,17 @@ pub(crate) const REJECTED_PAUSE: Duration = Duration::from_secs(5);
 /// How long a loop that has ended waits for its session to close. It expires otherwise.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The message for a call that has reached its limit, with the last failure since it began.
+pub(crate) fn describe_timeout(transport: &Transport, began: Micros, limit: Duration) -> String {
+    let cause = transport.failure_since(began);
+    let cause = cause.unwrap_or_else(|| transport.with_servers("no response"));
+    format!("timed out after {limit:?}: {cause}")
+}
+
 impl Client {
     /// Gives any call or sequence of calls a deadline, which holds even if no server responds. At
-    /// the deadline, the future is dropped: waits are cancelled, and guards released.
+    /// the deadline, the future is dropped: waits are cancelled, and guards released. For a put,
+    /// [`Queue::put_within`](crate::Queue::put_within) also tells whether the job may exist.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client, session: conclave_client::Session)
@@ -52,9 +62,7 @@ impl Client {
     ) -> Result<T, Error> {
         let began = clock::now();
         timeout(limit, call).await.unwrap_or_else(|_| {
-            let cause = self.transport.failure_since(began);
-            let cause = cause.unwrap_or_else(|| self.transport.with_servers("no response"));
-            let message = format!("timed out after {limit:?}: {cause}");
+            let message = describe_timeout(&self.transport, began, limit);
             Err(Error::OutcomeUnknown { message })
         })
     }

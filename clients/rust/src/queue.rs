@@ -1,6 +1,7 @@
 //! Enqueuing and claiming jobs, which need a session.
 
 pub(crate) mod admin;
+mod deadline;
 pub(crate) mod failure;
 mod group_snooze;
 pub(crate) mod job;
@@ -166,6 +167,8 @@ impl Queue {
     /// Concurrent calls of one session share requests, if their jobs are small and have no key,
     /// group, batch, dependency or guard. Each still gets its own result, and a lone call is sent
     /// at once. If the future is dropped, the job may or may not be enqueued.
+    ///
+    /// In an outage, it keeps trying until the session is lost. [`Queue::put_within`] has a limit.
     ///
     /// # Errors
     /// As [`Queue::put_all`].

@@ -5,10 +5,11 @@ use std::{future, time::Duration};
 use conclave_client::{Error, Job, JobOutcome, JobStatus, NewJob, Next, Session, SessionOptions};
 use conclave_harness::Cluster;
 use conclave_testkit::{TIMEOUT, eventually, soon};
+use rustix::process::Signal;
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
-    time::timeout,
+    time::{Instant, timeout},
 };
 
 use crate::support::cli::run;
@@ -86,6 +87,32 @@ async fn a_deadline_holds_without_a_server_and_names_the_cause() {
     let tried = client.within(Duration::from_secs(1), session.lock("a"));
     let error = soon(tried).await.unwrap_err().to_string();
     assert!(error.contains("refused"), "{error}");
+}
+
+#[tokio::test]
+async fn a_put_with_a_limit_says_whether_its_job_may_exist() {
+    const LIMIT: Duration = Duration::from_millis(200);
+    let mut cluster = Cluster::ready("put-within", 1).await;
+    let queue = cluster.session(&cluster.client(), TTL).await.queue("q");
+    assert!(queue.put_within(TIMEOUT, "first").await.unwrap().is_new);
+
+    cluster.signal(0, Signal::STOP);
+    let error = soon(queue.put_within(LIMIT, "sent")).await.unwrap_err();
+    assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error}");
+
+    // An attempt may still use the old connection, or be under way at the limit.
+    cluster.kill(0);
+    let (job, error) = eventually("a put that was never sent", || async {
+        let job = NewJob::new("refused").key(format!("{:?}", Instant::now()));
+        let error = queue.put_within(LIMIT, job.clone()).await.unwrap_err();
+        (!error.may_have_applied()).then_some((job, error))
+    })
+    .await;
+    assert!(matches!(error, Error::Unreachable { .. }), "{error}");
+    assert!(error.to_string().contains("refused"), "{error}");
+
+    cluster.spawn(0);
+    assert!(queue.put_within(TIMEOUT, job).await.unwrap().is_new);
 }
 
 #[tokio::test]
@@ -213,7 +240,7 @@ async fn the_commands_rejoin_after_a_lost_session() {
     assert_eq!(run(&cluster, "queue put q b --wait").await.stdout, "b");
     leader.printed("term\nterm\n").await;
     for (process, code) in [(worker, 0), (leader, 143)] {
-        process.signal(rustix::process::Signal::TERM);
+        process.signal(Signal::TERM);
         assert_eq!(process.ended().await.code, code);
     }
 }

@@ -15,7 +15,10 @@ use std::{
 use conclave_proto::v1::{JobClaim, NewJob};
 use tokio::sync::oneshot;
 
-pub(super) use self::{acks::ack, puts::put};
+pub(super) use self::{
+    acks::ack,
+    puts::{is_definite, put},
+};
 use crate::{error::Error, queue::PutJob};
 
 /// The lanes of one session.

@@ -21,6 +21,7 @@ use crate::{
     error::{Error, joined},
     namespace::Namespace,
     session_state::LossReason,
+    transport::Transport,
 };
 
 /// Where a request or a handle gets its session.
@@ -52,6 +53,13 @@ impl SessionSource {
     pub(crate) async fn takes_withdrawn(&self) {
         if let Some(session) = self.current() {
             session.core().takes_withdrawn().await;
+        }
+    }
+
+    pub(crate) fn transport(&self) -> &Transport {
+        match self {
+            SessionSource::Fixed(session) => session.core().transport(),
+            SessionSource::Shared(client) => &client.transport,
         }
     }
 

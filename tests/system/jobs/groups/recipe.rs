@@ -13,7 +13,7 @@ async fn deliver(job: Job) -> Result<Next, String> {
     let response = post(job.group(), job.body()).await?;    // your HTTP client
     match response.status {
         200..300 => Ok(Next::default()),
-        429 => {
+        429 | 503 => {
             // The header may be missing, or be a date.
             let seconds = response.retry_after.and_then(|it| it.parse().ok()).unwrap_or(60);
             Ok(Next::snooze_group(Duration::from_secs(seconds)))

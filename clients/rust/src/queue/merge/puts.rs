@@ -169,7 +169,7 @@ async fn abandoned(puts: &mut [Put]) {
 }
 
 /// Whether no attempt was applied. `is_uncertain`: an earlier attempt had no known outcome.
-fn is_definite(error: &Error, is_uncertain: bool) -> bool {
+pub(crate) fn is_definite(error: &Error, is_uncertain: bool) -> bool {
     match error {
         // A retry of an applied call would have succeeded, unless a proxy stopped it.
         Error::QueueFull { .. } => true,
