@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use conclave_client::{Put, SessionOptions};
 use conclave_harness::Cluster;
 use conclave_testkit::eventually;
 use serde_json::Value;
@@ -108,6 +109,29 @@ async fn json_output_of_locks_sessions_and_status_is_complete() {
             assert!(server[number].is_u64(), "{number}");
         }
     }
+}
+
+#[tokio::test]
+async fn the_table_of_sessions_begins_with_those_that_have_names_or_keys() {
+    let cluster = Cluster::ready("session-order", 1).await;
+    let client = cluster.client();
+    for id in 1..=3 {
+        let ttl = Duration::from_secs(600);
+        client.leases().grant(ttl, id).await.unwrap();
+    }
+    client.kv().put(Put::new("k", "v").lease(2)).await.unwrap();
+    let worker = client.session(SessionOptions::default()).await.unwrap();
+    let worker = format!("{:x}", worker.id());
+
+    let table = cluster.run(["sessions"]).await.stdout;
+    let rows = table.lines().skip(1);
+    let ids = Vec::from_iter(rows.filter_map(|row| row.split_whitespace().next()));
+    assert_eq!(ids, [&worker, "2", "1", "3"], "{table}");
+
+    let json = cluster.run(["sessions", "-o", "json"]).await.json();
+    let sessions = json["sessions"].as_array().unwrap();
+    let ids = Vec::from_iter(sessions.iter().map(|session| &session["session_id"]));
+    assert_eq!(ids, ["1", "2", "3", &worker]);
 }
 
 #[tokio::test]

@@ -71,13 +71,15 @@ fn election_table(elections: &[ElectionInfo]) -> Result<(), Failure> {
 
 /// `conclave sessions`.
 pub(crate) async fn sessions(global: Global) -> Result<u8, Failure> {
-    let sessions = connect(&global)?.sessions().await?;
+    let mut sessions = connect(&global)?.sessions().await?;
     match global.output {
         Format::Json => {
             let sessions: Vec<Value> = sessions.iter().map(session).collect();
             output::json(&json!({ "sessions": sessions }))?;
         }
         Format::Table => {
+            // Each write with a TTL may leave an unnamed lease, and those must not bury the workers.
+            sessions.sort_by_key(|session| (session.name.is_empty(), session.keys == 0));
             let header = ["SESSION", "NAME", "TTL", "AGE", "KEYS", "USER", "ADDRESS"];
             let row = |session: &SessionInfo| {
                 vec![
