@@ -38,7 +38,7 @@ mod recipe {
         let count = calls.iter().filter(|call| call.starts_with(tenant)).count();
         let (status, retry_after) = match (tenant, count) {
             ("acme", 1) => (429, Some("3600".to_owned())),
-            ("acme", 2) => (429, Some("Fri, 31 Dec 1999 23:59:59 GMT".to_owned())),
+            ("acme", 2) => (503, Some("Fri, 31 Dec 1999 23:59:59 GMT".to_owned())),
             _ => (204, None),
         };
         Ok(Response {
@@ -99,8 +99,16 @@ async fn a_drain_skips_a_pause_with_an_end_like_a_delay_and_leaves_one_without()
     let cluster = Cluster::ready("groups-drain", 1).await;
     let client = cluster.client();
     client.queues().pause_group("q", "stopped").await.unwrap();
+    let hourly = GroupLimits::default().rate(1, HOUR);
+    client
+        .queues()
+        .limit_group("q", "slow", hourly)
+        .await
+        .unwrap();
     let jobs = [
-        NewJob::new("never").group("stopped"),
+        NewJob::new("never").group("stopped").delay(HOUR),
+        NewJob::new("slow").group("slow"),
+        NewJob::new("too slow").group("slow"),
         NewJob::new("snoozes").group("busy"),
         NewJob::new("third hour").delay(3 * HOUR),
     ];
@@ -116,8 +124,10 @@ async fn a_drain_skips_a_pause_with_an_end_like_a_delay_and_leaves_one_without()
         async { io::Result::Ok(next) }
     };
     let drained = drain(&client, "q", work).await.unwrap();
-    assert_eq!((drained.completed, drained.remaining), (2, 1));
-    let expected = ["snoozes", "snoozes", "third hour", "snoozes"];
+    assert_eq!((drained.completed, drained.remaining), (3, 2));
+    let left = client.queues().queue("q").await.unwrap().unwrap();
+    assert_eq!(left.delayed, 1);
+    let expected = ["slow", "snoozes", "snoozes", "third hour", "snoozes"];
     assert_eq!(*ran.lock().unwrap(), expected);
     assert!(group(&client, "q", "stopped").await.paused);
 }
