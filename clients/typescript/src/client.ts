@@ -5,11 +5,12 @@ import { type CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
 import { acquire, type Lock, type LockNames, type LockOptions } from "./lock.js";
 import { encodeJob, encodeJobs, type NewJob } from "./new-job.js";
-import { type PutOptions, Queue, submit } from "./queue.js";
+import { Queue } from "./queue.js";
 import { QueueList } from "./queue-list.js";
 import { SafePoint } from "./safe-point.js";
 import type { ConnectOptions, Logger } from "./settings.js";
 import { Slots } from "./slots.js";
+import { checkTimeout, type PutOptions, submit } from "./submit.js";
 import { enqueueTraced, type Spans } from "./tracing.js";
 import { millis } from "./wire.js";
 import { type Handler, type SeveralQueuesOptions, Worker } from "./worker.js";
@@ -102,12 +103,13 @@ export class Client implements AsyncDisposable {
 
   /** Enqueues up to 1,000 jobs in any queues atomically and in order, and returns their numbers. */
   async putJobs(jobs: readonly NewJob[], options: PutOptions = {}): Promise<bigint[]> {
-    const { guard, signal, ...unknown } = checkOptions(options);
+    const { guard, signal, timeoutMs, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
+    checkTimeout(this.#engine, timeoutMs);
     const [engine, encoded] = [this.#engine, encodeJobs(jobs)];
     for (const job of jobs) warnOfSeconds(engine.logger, "a job", job);
     if (encoded.length === 0) return [];
-    return enqueueTraced(engine.spans, encoded, (it) => submit(engine, it, { guard, signal }));
+    return enqueueTraced(engine.spans, encoded, (it) => submit(engine, it, { guard, signal, timeoutMs }));
   }
 
   /**

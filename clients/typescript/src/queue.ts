@@ -27,35 +27,13 @@ import {
 import { QueueList } from "./queue-list.js";
 import { awaitResult, checkWait } from "./result.js";
 import { changeJobs, type FoundJob, findJobs, type JobFilter, type Redriven } from "./search.js";
+import { checkTimeout, type PutOptions, submit } from "./submit.js";
 import { currentTrace, enqueueTraced } from "./tracing.js";
-import {
-  type Data,
-  encode,
-  encodeGuard,
-  encodeNumber,
-  type Guard,
-  millis,
-  rejectTooOld,
-  withOptional,
-} from "./wire.js";
+import { type Data, encode, encodeNumber, millis, rejectTooOld, withOptional } from "./wire.js";
 import { type Handler, Worker, type WorkOptions } from "./worker.js";
-
-export interface PutOptions extends CallOptions {
-  /** Enqueues only while this grant is held, and otherwise rejects with `LockLost`. */
-  guard?: Guard;
-}
 
 const MERGED_BYTES_MAX = 8000;
 const batchers = new WeakMap<Engine, Batcher<object, bigint>>();
-
-/** @internal Enqueues encoded jobs atomically and exactly once. */
-export function submit(engine: Engine, jobs: object[], { guard, signal }: PutOptions): Promise<bigint[]> {
-  const body = { jobs, guard: encodeGuard(guard) };
-  return engine.run(signal, Infinity, async (it) => {
-    const session = await engine.session(it);
-    return (await session.ask<{ numbers: string[] }>("/v1/queue/submit", body, it)).numbers.map(BigInt);
-  });
-}
 
 function batcherOf(engine: Engine): Batcher<object, bigint> {
   if (!batchers.has(engine)) batchers.set(engine, new Batcher((jobs: object[]) => submit(engine, jobs, {})));
@@ -79,16 +57,21 @@ export class Queue {
     return this.#engine;
   }
 
-  /** Enqueues a job exactly once, and returns its number. Concurrent calls may apply in any order. */
+  /**
+   * Enqueues a job exactly once, and returns its number. Concurrent calls may apply in any order.
+   * In a web request, pass `timeoutMs`, since a put otherwise waits out an outage until the session is lost.
+   */
   async put(body: Data, options: JobOptions & PutOptions = {}, ...rest: never[]): Promise<bigint> {
-    const { guard, signal, ...own } = checkOptions(ignoreIndex(options, rest));
+    const { guard, signal, timeoutMs, ...own } = checkOptions(ignoreIndex(options, rest));
     const [engine, job] = [this.#engine, { queue: this.name, body: encode(body), ...encodeOptions(own) }];
     warnOfSeconds(engine.logger, "a job", own);
-    const isPlain = guard === undefined && !signal && mayMerge(own);
+    checkTimeout(engine, timeoutMs);
+    // A put that can end early has its own request, so that it is neither retried with others nor ends them.
+    const isPlain = guard === undefined && !signal && timeoutMs === undefined && mayMerge(own);
     const send = (it: WireJob): Promise<bigint> => {
       const bytes = isPlain ? Buffer.byteLength(JSON.stringify(it)) : Infinity;
       if (bytes <= MERGED_BYTES_MAX) return batcherOf(engine).add(it, bytes);
-      return submit(engine, [it], { guard, signal }).then(([number]) => number);
+      return submit(engine, [it], { guard, signal, timeoutMs }).then(([number]) => number);
     };
     if (!engine.spans && !currentTrace.getStore()) return send(job);
     return (await enqueueTraced(engine.spans, [job], async ([it]) => [await send(it)]))[0];

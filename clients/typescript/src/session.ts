@@ -9,7 +9,7 @@ import type { Pin } from "./pin.js";
 import { ProgressSender } from "./progress.js";
 import type { Logger } from "./settings.js";
 import { backoff, pause, scoped } from "./signals.js";
-import type { Body, Transport } from "./transport.js";
+import type { Body, Delivery, Transport } from "./transport.js";
 import { RENEW, SESSION_ENDS } from "./wire.js";
 
 // A retry that fails like this has not reached the wait that an earlier attempt began.
@@ -119,14 +119,14 @@ export class Session {
   }
 
   /** Executes a request exactly once, retrying until the session ends. */
-  async ask<T>(path: string, body: object, signal?: AbortSignal): Promise<T> {
+  async ask<T>(path: string, body: object, signal?: AbortSignal, delivery?: Delivery): Promise<T> {
     let request = 0;
     const attempt = (): object => {
       request ||= this.#begin();
       return { ...body, ...this.requestFields(request) };
     };
     try {
-      return await this.repeat(path, attempt, signal);
+      return await this.repeat(path, attempt, signal, false, delivery);
     } finally {
       this.#unfinished.delete(request);
     }
@@ -167,9 +167,10 @@ export class Session {
    * Sends an idempotent request until the cluster responds or the session ends. One without a signal gives
    * something back, which nothing else would free, so it also outlasts a late route or token.
    */
-  async repeat<T>(path: string, body: Body, signal?: AbortSignal, waits = false): Promise<T> {
+  async repeat<T>(path: string, body: Body, signal?: AbortSignal, waits = false, delivery?: Delivery): Promise<T> {
     if (this.check()) throw new SessionLost(this.signal.reason.message, this.signal.reason.reason);
-    const send = (it: AbortSignal): Promise<T> => this.transport[waits ? "wait" : "call"](path, body, it);
+    const send = (it: AbortSignal): Promise<T> =>
+      waits ? this.transport.wait(path, body, it) : this.transport.call(path, body, it, delivery);
     try {
       return await (signal ? scoped([signal, this.signal], Infinity, send) : this.#persist(path, send));
     } catch (error) {

@@ -15,7 +15,10 @@ export interface ConnectOptions {
   endpoints?: string | readonly string[];
   /** How long locks and claims outlive this process if it dies; 30 s by default. */
   ttlMs?: number;
-  /** How long a call without a session is retried, or a limited wait may be overdue; 15 s by default. */
+  /**
+   * How long a call without a session is retried, or a limited wait may be overdue; 15 s by default.
+   * A put has a session, so give it its own `timeoutMs`.
+   */
   timeoutMs?: number;
   /** The session's name in listings; `HOST/PID` by default. */
   name?: string;

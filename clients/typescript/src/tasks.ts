@@ -6,8 +6,9 @@ import type { WaitOptions } from "./grant.js";
 import type { Job } from "./job.js";
 import { parseJson, rejectLosses, stringifyJson } from "./json.js";
 import { encodeOptions, type JobOptions, type NewJob } from "./new-job.js";
-import type { PutOptions, Queue } from "./queue.js";
+import type { Queue } from "./queue.js";
 import type { Logger } from "./settings.js";
+import type { PutOptions } from "./submit.js";
 import type { Handler } from "./worker.js";
 
 /** The job options are defaults for each of the task's jobs. */
@@ -28,6 +29,18 @@ export interface TaskOptions<A> extends JobOptions {
   strict?: boolean;
 }
 
+/** Like `TaskOptions`, with a schema in place of `parse`. `I` is what the schema accepts, and `A` what it returns. */
+export interface SchemaTaskOptions<A, I = A> extends Omit<TaskOptions<A>, "parse"> {
+  /** A Zod schema. Unlike its `parse` alone, it tells which arguments `enqueue` may omit. */
+  schema: {
+    parse(args: Record<string, unknown>): A;
+    readonly "~standard"?: { readonly types?: { readonly input: I } | undefined };
+  };
+  parse?: undefined;
+}
+
+type Parse<A> = TaskOptions<A>["parse"];
+
 /** The names of the tasks that have warned of a loss. */
 const warned = new Set<string>();
 const CONSOLE: Logger = { warn: (message) => console.warn(`conclave: ${message}`) };
@@ -38,26 +51,29 @@ export interface Route {
   run(args: Record<string, unknown>, job: Job): unknown;
 }
 
-/** A function that runs as a job, in any language. `A` has its arguments by name, and `R` is its result. */
-export class Task<A extends object, R = unknown> {
+/**
+ * A function that runs as a job, in any language. `A` has its arguments by name, and `R` is its result.
+ * `I` has the arguments as they are enqueued, before a schema fills in its defaults.
+ */
+export class Task<A extends object, R = unknown, I = A> {
   readonly queue: string;
-  readonly #parse: TaskOptions<A>["parse"];
+  readonly #parse: Parse<A>;
   readonly #isStrict: boolean;
   readonly #defaults: JobOptions;
 
   /** Results are kept for an hour, unless `keepResultMs` says otherwise. */
   constructor(
     readonly name: string,
-    options: TaskOptions<A>,
+    options: TaskOptions<A> | SchemaTaskOptions<A, I>,
   ) {
     requireString("the name of a task", name);
-    const { queue = "tasks", parse, strict = false, keepResultMs = 3_600_000, ...defaults } = checkOptions(options);
+    const all: Partial<TaskOptions<A> & Pick<SchemaTaskOptions<A, I>, "schema">> = checkOptions(options);
+    const { queue = "tasks", parse, schema, strict = false, keepResultMs = 3_600_000, ...defaults } = all;
     requireString("the queue of a task", queue);
-    requireFunction("parse", parse);
     requireBoolean("strict", strict);
     this.queue = queue;
     this.#isStrict = strict;
-    this.#parse = parse;
+    this.#parse = parserOf(parse, schema);
     this.#defaults = { ...defaults, keepResultMs };
     encodeOptions(this.#defaults);
   }
@@ -66,15 +82,15 @@ export class Task<A extends object, R = unknown> {
    * The job for `putJobs`, `complete` or `schedule`. Throws if a worker would reject the arguments. `parse` gets a
    * value with `toJSON`, such as a `Date`, in that form. It has no client, so a warning goes to the console.
    */
-  job(args: A, options: JobOptions = {}, ...rest: never[]): NewJob {
+  job(args: I, options: JobOptions = {}, ...rest: never[]): NewJob {
     return this.#job(args, ignoreIndex(options, rest), CONSOLE);
   }
 
   /** Enqueues it exactly once, and returns the job's number. */
-  async enqueue(client: Client, args: A, options: JobOptions & PutOptions = {}): Promise<bigint> {
-    const [queue, { guard, signal, ...own }] = [queueOf(client, this.queue), checkOptions(options)];
+  async enqueue(client: Client, args: I, options: JobOptions & PutOptions = {}): Promise<bigint> {
+    const [queue, { guard, signal, timeoutMs, ...own }] = [queueOf(client, this.queue), checkOptions(options)];
     const { queue: _, body, ...rest } = this.#job(args, own, client.logger ?? CONSOLE);
-    return queue.put(body, { ...rest, guard, signal });
+    return queue.put(body, { ...rest, guard, signal, timeoutMs });
   }
 
   /**
@@ -98,7 +114,7 @@ export class Task<A extends object, R = unknown> {
     return { name: this.name, run: (args, job) => run(check(args), job) };
   }
 
-  #job(args: A, options: JobOptions, logger: Logger): NewJob {
+  #job(args: I, options: JobOptions, logger: Logger): NewJob {
     encodeOptions(checkOptions(options));
     try {
       const body = stringifyJson({ task: this.name, args });
@@ -109,7 +125,7 @@ export class Task<A extends object, R = unknown> {
     }
   }
 
-  #compare(sent: A, received: A, logger: Logger): void {
+  #compare(sent: I, received: A, logger: Logger): void {
     try {
       rejectLosses(sent, received, "args");
     } catch (error) {
@@ -155,6 +171,16 @@ export function router(...routes: Route[]): Handler {
     if (types.isUint8Array(value)) return JSON.stringify(Buffer.from(value).toString("base64"));
     return typeof value === "string" ? JSON.stringify(value) : (value ?? null);
   };
+}
+
+function parserOf<A>(parse?: Parse<A>, schema?: { parse: Parse<A> }): Parse<A> {
+  if (schema === undefined) {
+    requireFunction("parse", parse);
+    return parse as Parse<A>;
+  }
+  if (parse !== undefined) throw invalid("parse and schema exclude each other");
+  requireFunction("the parse of the schema", schema?.parse);
+  return (args) => schema.parse(args);
 }
 
 function queueOf(client: Client, name: string): Queue {

@@ -29,6 +29,11 @@ const WRONG_FOR = 5000;
 /** A function is evaluated for each attempt, and not before the call's turn. */
 export type Body = object | (() => object);
 
+/** Tells a caller that stops waiting whether any attempt, including one in flight, may have taken effect. */
+export interface Delivery {
+  mayHaveApplied: boolean;
+}
+
 type Line<T> = { result: T; error?: WireError };
 type Progress = { done: boolean };
 
@@ -91,13 +96,13 @@ export class Transport {
   }
 
   /** Repeats an idempotent request until the cluster responds or the signal is aborted. */
-  call<T>(path: string, body: Body, signal: AbortSignal): Promise<T> {
+  call<T>(path: string, body: Body, signal: AbortSignal, delivery?: Delivery): Promise<T> {
     const { pool, turns } = RELEASE.test(path) ? this.#releases : path === REPORT ? this.#reports : this.#ordinary;
     const attempt = (timeouts: number): Promise<T> => {
       const limit = Math.min(ATTEMPT_TIMEOUT * 1.5 ** timeouts, 30_000);
       return this.attempt(this.current, pool, path, body, limit, signal);
     };
-    return turns.run(signal, () => retry(attempt, signal));
+    return turns.run(signal, () => retry(attempt, signal, delivery));
   }
 
   /** Like `call`, for a request that waits in the server. The caller limits their number. */
@@ -296,16 +301,22 @@ export class Transport {
 }
 
 /** Repeats `attempt` after each `Unavailable`, and tells it how many have timed out. */
-async function retry<T>(attempt: (timeouts: number) => Promise<T>, signal: AbortSignal): Promise<T> {
-  let [failures, timeouts, mayHaveApplied] = [0, 0, false];
+async function retry<T>(
+  attempt: (timeouts: number) => Promise<T>,
+  signal: AbortSignal,
+  delivery: Delivery = { mayHaveApplied: false },
+): Promise<T> {
+  let [failures, timeouts] = [0, 0];
   for (;;) {
-    const started = now();
+    signal.throwIfAborted();
+    const [started, mayHaveApplied] = [now(), delivery.mayHaveApplied];
+    delivery.mayHaveApplied = true;
     try {
       return await attempt(timeouts);
     } catch (error) {
       signal.throwIfAborted();
       if (!(error instanceof ConclaveError)) throw error;
-      mayHaveApplied = error.mayHaveApplied ||= mayHaveApplied;
+      delivery.mayHaveApplied = error.mayHaveApplied ||= mayHaveApplied;
       if (!(error instanceof Unavailable)) throw error;
     }
     if (now() - started >= ATTEMPT_TIMEOUT) [failures, timeouts] = [0, timeouts + 1];

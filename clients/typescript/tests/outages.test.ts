@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { Socket } from "node:net";
 import { type TestContext, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Job, LockLost, Unavailable } from "conclave-client";
+import { type Job, LockLost, Task, Unavailable } from "conclave-client";
 import { aborted, Cluster, eventually, LONG } from "./harness.js";
 import { proxy } from "./http-proxy.js";
 import { Relay } from "./relay.js";
@@ -53,6 +53,54 @@ test("deadlines, stops and closing hold without a server", async (t) => {
   await Promise.all(calls.map((call) => assert.rejects(call, isNamed)));
   await worker.stop({ timeoutMs: 0 });
   await client.close();
+});
+
+test("a put's timeout says that nothing was enqueued if no server was reached", async (t) => {
+  const relay = await Relay.start(t, cluster.endpoint);
+  const [used, unused] = [1, 2].map(() => cluster.connect(t, { endpoints: relay.endpoint }));
+  await used.queue("refused").put("", { timeoutMs: LONG });
+  relay.close();
+  const options = { timeoutMs: 100 };
+  const puts = [
+    () => unused.queue("refused").put("", options),
+    () => used.queue("refused").put("", options),
+    () => used.putJobs([{ queue: "refused", body: "" }], options),
+    () => new Task("refused", { parse: () => ({}) }).enqueue(used, {}, options),
+  ];
+  for (const put of puts) {
+    // The outcome is unknown if a put uses the old connection, or if its time ends during an attempt.
+    const certain = (): Promise<Unavailable | false> =>
+      put().then(
+        () => assert.fail("the put succeeded"),
+        (error) => !error.mayHaveApplied && error,
+      );
+    assert.match(String(await eventually("a certain failure", certain)), /^Unavailable: .*nothing was enqueued/);
+  }
+  for (const timeoutMs of [0, -1, Number.NaN, "5" as never]) {
+    await assert.rejects(used.queue("refused").put("", { timeoutMs }), /timeoutMs must be a positive number/);
+  }
+});
+
+test("a put's timeout says that the job may exist if a response is lost, and spares other puts", async (t) => {
+  // After the lost response, each attempt is certainly rejected.
+  const rejection = { code: 14, reason: "NO_LEADER", message: "no leader" };
+  let [isDown, hasCut] = [false, false];
+  const endpoints = await proxy(t, cluster.endpoint, (path, body) => {
+    if (!isDown || !path.endsWith("/submit")) return undefined;
+    if (body.includes(btoa("hung"))) return "hung";
+    if (hasCut || !body.includes(btoa("cut"))) return rejection;
+    hasCut = true;
+    return "cut";
+  });
+  const queue = cluster.connect(t, { endpoints }).queue("unknown");
+  await queue.put("");
+  isDown = true;
+  const [patient, ...bounded] = [queue.put(""), ...["hung", "cut"].map((it) => queue.put(it, { timeoutMs: 1500 }))];
+  const unknown = { reason: "DEADLINE_EXCEEDED", mayHaveApplied: true, message: /may have been enqueued/ };
+  await Promise.all(bounded.map((it) => assert.rejects(it, unknown)));
+  isDown = false;
+  await patient;
+  await cluster.jobs("unknown", { ready: 3 });
 });
 
 test("a worker continues in a new session, and the old one's lock stays lost", async (t) => {

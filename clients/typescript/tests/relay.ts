@@ -1,5 +1,5 @@
 import { once } from "node:events";
-import { type AddressInfo, createConnection, createServer, type Socket } from "node:net";
+import { type AddressInfo, createConnection, createServer, type Server, type Socket } from "node:net";
 import type { TestContext } from "node:test";
 
 /** A TCP relay in front of a server, for outages. */
@@ -8,23 +8,28 @@ export class Relay {
   /** What the server has sent on HTTP/2 connections. */
   http2 = "";
   #isUp = true;
+  #server?: Server;
   readonly #sockets = new Set<Socket>();
 
   static async start(t: TestContext, target: string): Promise<Relay> {
     const [relay, port] = [new Relay(), Number(target.split(":").at(-1))];
     const server = createServer((client) => relay.#forward(client, port)).listen(0, "127.0.0.1");
     await once(server, "listening");
+    relay.#server = server;
     relay.endpoint = `127.0.0.1:${(server.address() as AddressInfo).port}`;
-    t.after(() => {
-      relay.down();
-      server.close();
-    });
+    t.after(() => relay.close());
     return relay;
   }
 
   down(): void {
     this.#isUp = false;
     for (const socket of this.#sockets) socket.destroy();
+  }
+
+  /** Unlike after `down`, new connections are refused. */
+  close(): void {
+    this.down();
+    this.#server?.close();
   }
 
   up(): void {

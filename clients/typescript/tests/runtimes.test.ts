@@ -51,6 +51,12 @@ for (const module of ["commonjs", "node16"]) {
   });
 }
 
+test("a task with a Zod schema is enqueued with its input type, and handled with its output type", async (t) => {
+  const flags = "--strict --skipLibCheck --target es2022 --lib es2022 --types node --module node16";
+  await run(t, "tsc", ...flags.split(" "), "schemas.ts");
+  assert.match(await node(t, "schemas.js"), /passed/);
+});
+
 for (const [format, file] of Object.entries({ esm: "bundle.mjs", cjs: "bundle.cjs" })) {
   test(`it works in a minified bundle of the format ${format}`, async (t) => {
     const flags = ["--bundle", "--minify", "--platform=node", "--external:./scenario.cjs", `--format=${format}`];
