@@ -13,6 +13,7 @@ import type { Queue } from "./queue.js";
 import { QueueList } from "./queue-list.js";
 import { scanJobs } from "./search.js";
 import { onAbort } from "./signals.js";
+import { checkDrainable } from "./test-clusters.js";
 import { type Handler, Worker } from "./worker.js";
 
 export interface DrainOptions extends CallOptions {
@@ -45,13 +46,20 @@ const groupKey = (name: string): string => `group ${name}`;
 // How long to wait for a ready job. Without that, even a high rate limit would end a drain at random.
 const TAKE_WAIT = 2000;
 
+/** Passes over a group with a slow rate, which must not end the drain of the others. */
+function canStartSoon({ status, group_info: group }: JobInfo): boolean {
+  return status === "READY" && Number(group?.left_ms ?? 0) <= TAKE_WAIT;
+}
+
 /**
  * Runs a queue's jobs now, one at a time and as a worker does, until none is left that can run. For tasks, pass
  * their `router`. Delayed, snoozed and retrying jobs are made due, so one that always fails runs until it is dead.
  *
  * Dead jobs stay dead, and groups keep their order. A paused group is resumed if its pause has an end, and is
- * otherwise left alone. It returns early if the queue is paused, or if a limit of the queue or the rate of a group
- * holds a job back for two seconds. No other worker may serve the queue meanwhile.
+ * otherwise left alone, like one whose rate holds it back for more than two seconds. It returns early if the queue is
+ * paused, or if a limit of the queue holds a job back that long. No other worker may serve the queue meanwhile.
+ *
+ * While `CONCLAVE_ENDPOINTS` names a running `Cluster`, it rejects a queue of a server that is not such a cluster.
  */
 export async function drain(queue: Queue, handler: Handler, options: DrainOptions = {}): Promise<Drained> {
   if (!queue?.engine) throw invalid("the first argument must be a queue, as from client.queue(name)");
@@ -59,6 +67,7 @@ export async function drain(queue: Queue, handler: Handler, options: DrainOption
   const { maxAttempts = 1000, signal, ...unknown } = checkOptions(options);
   rejectUnknown(unknown);
   if (!(maxAttempts >= 1)) throw invalid("maxAttempts must be at least 1");
+  checkDrainable(queue.engine.transport.settings.urls);
   return new Drain(queue, handler, maxAttempts, signal).run();
 }
 
@@ -78,34 +87,24 @@ class Drain {
   ) {}
 
   async run(): Promise<Drained> {
-    while (await this.#runReady()) {
-      const wait = await this.#dueNext();
-      if (!wait) break;
-      if (wait === "ready") continue;
-      this.#skippedMs = Math.max(this.#skippedMs, this.#dueMs(wait));
-      await wait.skip();
+    while (!(await this.queue.settings({ signal: this.signal }))?.paused) {
+      const next = await this.#dueNext();
+      if (!next) break;
+      if (next !== "ready") await this.#skip(next);
+      else if (!(await this.#attempt())) break;
     }
     const { ready, delayed, blocked, claimed, retrying } = await this.queue.stats({ signal: this.signal });
     return { ...this.#counts, errors: [...this.#errors], remaining: ready + delayed + blocked + claimed + retrying };
   }
 
-  /** Returns false if the queue is paused, or holds a ready job back. */
-  async #runReady(): Promise<boolean> {
-    const { queue, signal } = this;
-    while (!(await queue.settings({ signal }))?.paused) {
-      if ((await queue.stats({ signal })).ready === 0) return true;
-      if (this.#attempts >= this.maxAttempts) throw this.#endless();
-      if (!(await this.#attempt())) break;
-    }
-    return false;
-  }
-
-  /** The wait that ends first, unless a job has just become ready. */
+  /** The wait that ends first, unless a job can start soon. */
   async #dueNext(): Promise<Wait | "ready" | undefined> {
     const { engine, name } = this.queue;
+    const { ready, rateLimitedGroups } = await this.queue.stats({ signal: this.signal });
+    if (ready > 0 && rateLimitedGroups === 0) return "ready";
     const waits: Wait[] = [];
     for await (const job of scanJobs(engine, { queue: name, body_bytes_max: 1 }, this.signal)) {
-      if (job.status === "READY") return "ready";
+      if (canStartSoon(job)) return "ready";
       waits.push(...this.#waitsOf(job));
     }
     return waits.sort((a, b) => this.#dueMs(a) - this.#dueMs(b))[0];
@@ -125,6 +124,11 @@ class Drain {
     }
   }
 
+  async #skip(wait: Wait): Promise<void> {
+    this.#skippedMs = Math.max(this.#skippedMs, this.#dueMs(wait));
+    await wait.skip();
+  }
+
   #dueMs({ key, leftMs }: Wait): number {
     const since = this.#postponedAt.get(key) ?? this.#skippedMs;
     this.#postponedAt.set(key, since);
@@ -133,6 +137,7 @@ class Drain {
 
   /** Returns whether a job has run. */
   async #attempt(): Promise<boolean> {
+    if (this.#attempts >= this.maxAttempts) throw this.#endless();
     let job: ClaimedJob | undefined;
     const errors: unknown[] = [];
     await this.#workOnce(async (it) => {

@@ -8,6 +8,7 @@ import { checkOptions, rejectUnknown, requireBoolean } from "./arguments.js";
 import { type Client, connect } from "./client.js";
 import { invalid } from "./errors.js";
 import type { ConnectOptions } from "./settings.js";
+import { running } from "./test-clusters.js";
 import { after } from "./timers.js";
 
 export { type Drained, type DrainOptions, drain } from "./drain.js";
@@ -46,6 +47,7 @@ export class Cluster implements AsyncDisposable {
     this.endpoints = this.environment.CONCLAVE_ENDPOINTS.split(",");
     const { CONCLAVE_CACERT: cacert = "", CONCLAVE_CERT: cert = "", CONCLAVE_KEY: key = "" } = this.environment;
     this.options = { endpoints: this.endpoints, cacert, cert, key, user: "", token: "", tokenFile: "" };
+    running.add(this.endpoints);
   }
 
   /** Starts a cluster on free ports, and resolves once it serves requests. */
@@ -74,6 +76,7 @@ export class Cluster implements AsyncDisposable {
 
   /** Closes its clients, stops the servers and removes their data. */
   async close(): Promise<void> {
+    running.delete(this.endpoints);
     await Promise.all(this.#clients.map((it) => it.close()));
     await this.#dev.stop();
   }

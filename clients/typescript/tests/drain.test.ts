@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { createRequire } from "node:module";
 import { test } from "node:test";
 import { ClaimLost, type Job, Permanent, router, Snooze, Task } from "conclave-client";
 import { drain } from "conclave-client/testing";
@@ -118,6 +119,26 @@ test("a drain runs tasks", async (t) => {
   const { errors } = await drain(client.queue(task.queue), router(task.handle(() => "pong")));
   assert.ok(errors[0] instanceof Permanent);
   assert.equal(await task.result(client, number), "pong");
+});
+
+test("while a test cluster is the default, a drain refuses any other server", async (t) => {
+  // No test cluster has this address.
+  const endpoints = await proxy(t, cluster.endpoint, () => undefined);
+  const [own, other] = [cluster.connect(t).queue("own"), cluster.connect(t, { endpoints }).queue("other")];
+  for (const queue of [own, other]) await queue.put("", { delayMs: LONG });
+  t.after(() => delete process.env.CONCLAVE_ENDPOINTS);
+  process.env.CONCLAVE_ENDPOINTS = cluster.endpoint;
+  const required: { drain: typeof drain } = createRequire(import.meta.url)("conclave-client/testing");
+  for (const it of [drain, required.drain]) {
+    await assert.rejects(
+      it(other, () => {}),
+      /refusing to drain/,
+    );
+  }
+  assert.equal((await other.stats()).delayed, 1);
+  assert.equal((await drain(own, () => {})).completed, 1);
+  process.env.CONCLAVE_ENDPOINTS = endpoints;
+  assert.equal((await drain(other, () => {})).completed, 1);
 });
 
 // The tests of durations use up this option's one warning in their process.

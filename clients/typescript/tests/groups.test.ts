@@ -25,8 +25,9 @@ async function recipe(): Promise<Handler> {
 }
 
 /**
- * Enqueues events such as `acme 1` for a server that answers the first call of each one in `limited` with 429 and
- * that Retry-After, if it is not empty. Returns the events with which the server is called.
+ * Enqueues events such as `acme 1` for a server that answers the first call of each one in `limited` with that
+ * Retry-After, if it is not empty. The status is 503 for the tenant `dated`, and otherwise 429. Returns the events with
+ * which the server is called.
  */
 async function putEvents(t: TestContext, queue: Queue, events: string[], limited: Map<string, string>) {
   const calls: string[] = [];
@@ -34,7 +35,8 @@ async function putEvents(t: TestContext, queue: Queue, events: string[], limited
     const event = String(await json(request));
     const after = calls.includes(event) ? undefined : limited.get(event);
     calls.push(event);
-    response.writeHead(after === undefined ? 200 : 429, after ? { "Retry-After": after } : {}).end();
+    const refusal = event.startsWith("dated") ? 503 : 429;
+    response.writeHead(after === undefined ? 200 : refusal, after ? { "Retry-After": after } : {}).end();
   }).listen(0, "127.0.0.1");
   await once(server, "listening");
   t.after(() => server.close().closeAllConnections());
@@ -70,6 +72,16 @@ test("a drain skips the recipe's pauses in the order of their ends, and leaves a
   assert.deepEqual(calls, ["acme 1", "bolt 1", "acme 1", "acme 2", "bolt 1", "acme 2"]);
   const { delayed, pausedGroups } = await hooks.stats();
   assert.deepEqual([delayed, pausedGroups], [1, 2]);
+});
+
+test("a drain passes over a group with a slow rate, and keeps the delays in one that is paused", async (t) => {
+  const queue = cluster.connect(t).queue("passed");
+  await queue.configure({ groupRate: 1, groupRatePeriodMs: DAY });
+  for (const group of ["slow", "slow"]) await queue.put("", { group });
+  for (const group of ["other", "off"]) await queue.put("", { group, delayMs: LONG });
+  await queue.pauseGroup("off");
+  assert.deepEqual(await drain(queue, () => {}), { ...NONE, completed: 2, remaining: 2 });
+  assert.equal((await queue.stats()).delayed, 1);
 });
 
 test("groups show their backlog, their limits and why they wait", async (t) => {
