@@ -1,6 +1,6 @@
 // Keeps data up to date.
 
-const INTERVAL_MS = 2000;
+export const INTERVAL_MS = 2000;
 
 /** Each running poller's function that loads. @type {Set<() => Promise<void>>} */
 const polls = new Set();

@@ -1,58 +1,78 @@
 import { call, etcd } from "../api.js";
 import { html } from "../html.js";
 import { PAGE_SIZE } from "../paging.js";
+import { INTERVAL_MS } from "../poller.js";
 import { changed } from "../route.js";
 import { keyText } from "../text/bytes.js";
-import { count, dateTime, duration, hexId, parseId } from "../text/format.js";
+import { count, counted, dateTime, duration, hexId, parseId } from "../text/format.js";
 import { badge, button, link, mono, muted, name, named, sessionLink } from "../widgets/basics.js";
 import { ask } from "../widgets/dialog.js";
 import { card, empty, emptyList, facts, header, pager, panel, table } from "../widgets/layout.js";
 import { byCaller, eventTable, loadEvents, moreGrants } from "./events.js";
 import { gapNotes, gapsOf, interval, isEndUnknown } from "./gaps.js";
+import { loadSessions } from "./session-list.js";
 import { loadSlotsOf } from "./slot-names.js";
 
 /** @import { Events } from "./events.js" */
+/** @import { SessionList } from "./session-list.js" */
 /** @import { SlotsOf } from "./slot-names.js" */
 
 const EVENTS_SHOWN = 20;
 
-/** @type {Page<Api<"ListSessionsResponse">>} */
+/**
+ * `from` is the ID after which the list begins, and `after` the number of its rows on earlier pages.
+ * @type {Page<SessionList>}
+ */
 export const sessions = {
   section: "sessions",
   title: () => "Sessions",
-  load: ({ after }) => call("session/list", { after: parseId(after ?? "0"), limit: PAGE_SIZE }),
-  view: ({ sessions: rows, more }) => [
-    header({
-      title: "Sessions",
-      note: [
-        "Locks, claimed jobs and leased keys end with their session. ",
-        link("history", { subject: "session" }, "Expired and revoked sessions"),
-      ],
-    }),
-    panel(
-      rows.length > 0
-        ? sessionTable(rows)
-        : emptyList("sessions", "Every program that holds something has one:", "conclave lock deploy -- sleep 60"),
-    ),
-    pager(more ? changed({ after: hexId(rows[rows.length - 1].session_id) }) : undefined),
-  ],
+  load: ({ from }, previous) => loadSessions(parseId(from ?? "0"), previous),
+  view(list, { from, after }) {
+    const start = Math.max(Number(after) || 0, 0);
+    const end = start + PAGE_SIZE;
+    const rows = list.rows.slice(start, end);
+    return [
+      header({
+        title: "Sessions",
+        note: [
+          "Locks, claimed jobs and leased keys end with their session. ",
+          link("history", { subject: "session" }, "Expired and revoked sessions"),
+        ],
+      }),
+      extent(list, from),
+      panel(
+        rows.length > 0
+          ? sessionTable(rows)
+          : emptyList("sessions", "Every program that holds something has one:", "conclave lock deploy -- sleep 60"),
+      ),
+      pager(end < list.rows.length ? changed({ after: String(end) }) : undefined),
+    ];
+  },
+};
+
+/** Says how a long list is sorted and updated, and what it lacks. @type {(list: SessionList, from?: string) => View} */
+const extent = ({ rows, next, intervalMs }, from) => {
+  if (rows.length <= PAGE_SIZE && intervalMs <= INTERVAL_MS && !next && !from) return undefined;
+  const parts = [
+    `${counted(rows.length, "session")}, those with names or items first. `,
+    intervalMs > INTERVAL_MS && `The list is updated about every ${duration(intervalMs)}. `,
+    from && ["Sessions with lower IDs are left out. ", link("sessions", {}, "Back to the start"), " "],
+    next && ["Sessions with higher IDs are left out. ", link("sessions", { from: hexId(next) }, "List those")],
+  ];
+  return html`<p class="muted">${parts}</p>`;
 };
 
 /** @type {(rows: Api<"SessionInfo">[]) => View} */
 const sessionTable = (rows) =>
-  table(
-    rows.toSorted((a, b) => (a.name || "\uffff").localeCompare(b.name || "\uffff")),
-    (it) => it.session_id,
-    [
-      ["Name", (it) => sessionLink(it.session_id, it.name || "(unnamed)")],
-      ["ID", (it) => mono(hexId(it.session_id)), "medium"],
-      ["User", (it) => it.user && name(it.user)],
-      ["Address", (it) => it.address && name(it.address)],
-      ["Age", (it) => duration(it.age_ms), "number"],
-      ["TTL", (it) => duration(it.ttl_ms), "number"],
-      ["Items", (it) => (it.keys === "0" ? muted("0") : count(it.keys)), "number"],
-    ],
-  );
+  table(rows, (it) => it.session_id, [
+    ["Name", (it) => sessionLink(it.session_id, it.name || "(unnamed)")],
+    ["ID", (it) => mono(hexId(it.session_id)), "medium"],
+    ["User", (it) => it.user && name(it.user)],
+    ["Address", (it) => it.address && name(it.address)],
+    ["Age", (it) => duration(it.age_ms), "number"],
+    ["TTL", (it) => duration(it.ttl_ms), "number"],
+    ["Items", (it) => (it.keys === "0" ? muted("0") : count(it.keys)), "number"],
+  ]);
 
 /** @type {Page<{found?: Api<"InspectSessionResponse">, list?: Events, slotsOf: SlotsOf}>} */
 export const session = {
