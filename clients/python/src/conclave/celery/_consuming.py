@@ -187,7 +187,7 @@ class ConsumingChannel(virtual.Channel):
             elif message := self._message(job, no_ack=consumer[1]):
                 consumer[0](message)
         finally:
-            self.prefetch.undelivered.discard(job)
+            self.prefetch.delivered(job)
 
     def _message(self, job: aio.Job, no_ack: bool) -> Any:
         """None for a job that is no message, which becomes dead."""

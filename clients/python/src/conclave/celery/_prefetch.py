@@ -26,18 +26,23 @@ SLOT_POLL = 0.01
 
 
 class Prefetch(Remote):
-    """The unacknowledged jobs of a channel. Its methods run on the engine's loop."""
+    """The unacknowledged jobs of a channel. Its methods run on the engine's loop.
+
+    A take costs more CPU time than a short task. So there is none while more jobs wait for a busy
+    consumer than it has room for, and one take then replaces several jobs.
+    """
 
     def __init__(self, client: aio.Client) -> None:
         super().__init__(client._link)
         self.free_slots: Callable[[], int] | None = None
         """If set, no more jobs are claimed than the consumer can start at once."""
         self.undelivered: set[aio.Job] = set()
-        """The jobs that `free_slots` does not count yet. The consumer removes them."""
+        """The jobs that `free_slots` does not count yet. The consumer calls `delivered`."""
         self._client = client
         self._limit = HELD_MAX
         self._held: set[aio.Job] = set()
         self._has_room = asyncio.Event()
+        self._awaits_room = False
         self._acks = Batches(self._send_acks)
 
     async def run(self, queues: list[str], emit: Callable[[list[aio.Job]], None]) -> None:
@@ -66,6 +71,12 @@ class Prefetch(Remote):
         self._held.update(jobs)
         return jobs
 
+    def delivered(self, job: aio.Job) -> None:
+        """Runs on the consumer's thread."""
+        self.undelivered.discard(job)
+        if self._awaits_room and self._room():
+            self._engine.post(self._has_room.set)
+
     def limit(self, count: int) -> None:
         self._limit = count or HELD_MAX
         self._has_room.set()
@@ -92,9 +103,11 @@ class Prefetch(Remote):
 
     async def _wait_for_room(self) -> int:
         while True:
-            while (room := self._limit - len(self._held)) <= 0:
+            self._awaits_room = True
+            while not (room := self._room()):
                 self._has_room.clear()
                 await self._has_room.wait()
+            self._awaits_room = False
             if self.free_slots is None:
                 return room
             # In this order, so that a job that is being delivered counts at least once.
@@ -102,6 +115,11 @@ class Prefetch(Remote):
             if (slots := self.free_slots() - undelivered) > 0:
                 return min(room, slots)
             await sleep(SLOT_POLL)
+
+    def _room(self) -> int:
+        """How many jobs to claim now."""
+        room = self._limit - len(self._held)
+        return room if room >= len(self.undelivered) else 0
 
     def _free(self, job: aio.Job) -> None:
         self._held.discard(job)
