@@ -105,6 +105,15 @@ export function largestGroups(engine: Engine, queue: string, options: GroupsOpti
   return listGroups(engine, { queue, limit, paused_only: pausedOnly, by_backlog: true }, signal);
 }
 
+/** All groups, sorted by name. */
+export async function* allGroups(engine: Engine, queue: string, signal?: AbortSignal): AsyncGenerator<GroupInfo> {
+  for (let after: string | undefined = ""; after !== undefined; ) {
+    const page: GroupInfo[] = await listGroups(engine, { queue, after, limit: LISTED_MAX }, signal);
+    yield* page;
+    after = page[LISTED_MAX - 1]?.name;
+  }
+}
+
 export async function listGroups(engine: Engine, request: object, signal?: AbortSignal): Promise<GroupInfo[]> {
   const listing = engine.call<{ groups: WireGroup[] }>("/v1/queue/list_groups", request, signal);
   return (await listing.catch(rejectTooOld)).groups.map(decodeGroup);

@@ -5,6 +5,7 @@ import type { CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
 import {
+  allGroups,
   checkGroup,
   encodeLimits,
   type GroupInfo,
@@ -204,6 +205,11 @@ export class Queue {
    */
   async groups(options: GroupsOptions = {}): Promise<GroupInfo[]> {
     return largestGroups(this.#engine, this.name, options);
+  }
+
+  /** The same groups without a limit, sorted by name. They are read as you iterate. */
+  allGroups(options: CallOptions = {}): AsyncIterable<GroupInfo> {
+    return allGroups(this.#engine, this.name, onlySignal(options));
   }
 
   /** One group, unless it has no jobs, no pause and no limits of its own. Linearizable. */

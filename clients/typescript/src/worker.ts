@@ -302,5 +302,10 @@ async function complete(session: Session, results: Result[]): Promise<boolean[]>
 async function withdraw(session: Session, body: object, request: number): Promise<void> {
   await session.repeat("/v1/session/withdraw", () => session.requestFields(request));
   const again = (): object => ({ ...body, wait_ms: 0, ...session.requestFields(request) });
-  await release(session, (await session.repeat<{ jobs: TakenJob[] }>(TAKE, again)).jobs);
+  const { jobs } = await session.repeat<{ jobs: TakenJob[] }>(TAKE, again).catch((error) => {
+    // A cluster that cannot take from several queues has claimed nothing.
+    if (hasReason(error, "UPGRADE_UNFINISHED")) return { jobs: [] };
+    throw error;
+  });
+  await release(session, jobs);
 }

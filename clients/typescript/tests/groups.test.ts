@@ -108,6 +108,14 @@ test("groups show their backlog, their limits and why they wait", async (t) => {
   const state = { name: "bolt", waiting: 3, claimed: 0, dead: 0, haltedBy: undefined, paused: false };
   assert.deepEqual(rest, { ...state, atRateLimit: true, ...own, concurrency: 16, effectiveRate: own });
   assert.ok(Number(nextAgeMs) < Number(leftMs));
+  const producer = cluster.connect(t);
+  const many = producer.queue("many-groups");
+  const names = Array.from({ length: 1001 }, (_, index) => `g${1000 + index}`);
+  await many.pauseGroup(names[0]);
+  await producer.putJobs(names.slice(1).map((group) => ({ queue: many.name, body: "", group })));
+  const all = [];
+  for await (const group of many.allGroups()) all.push(group.name);
+  assert.deepEqual(all, names);
   assert.equal((await queue.groups({ pausedOnly: true, limit: 1 })).map((it) => it.name).join(), "cask");
   const { ready, blocked, pausedGroups, rateLimitedGroups } = await queue.stats();
   assert.deepEqual([ready, blocked, pausedGroups, rateLimitedGroups], [1, 5, 2, 1]);

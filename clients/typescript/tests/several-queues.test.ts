@@ -61,6 +61,22 @@ test("with an old member, a worker for several queues fails, and one for a singl
   await client.close();
 });
 
+test("stopping a worker whose take an old member rejects keeps the session", async (t) => {
+  const [stop, repeated] = [new AbortController(), new AbortController()];
+  const endpoints = await proxy(t, cluster.endpoint, (_, body) => {
+    if (!body.includes('"queues"')) return undefined;
+    (stop.signal.aborted ? repeated : stop).abort();
+    return { code: 3, reason: "INVALID_ARGUMENT", message: "unrecognized field name" };
+  });
+  const client = cluster.connect(t, { endpoints });
+  const lock = await client.lock("beside-an-old-member");
+  await client.work(["p", "q"], () => {}, { signal: stop.signal }).done;
+  await eventually("the repeated take", () => repeated.signal.aborted);
+  assert.equal(await served(client, "pp", "p"), "p");
+  assert.equal(lock.signal.aborted, false);
+  await client.close();
+});
+
 test("a wrong list of queues is rejected at once", (t) => {
   const client = cluster.connect(t);
   const many = Array.from({ length: 101 }, (_, index) => `many-${index}`);
