@@ -57,16 +57,16 @@ class Tasks(Conclave):
 
 
 class Celery:
-    """One application for both brokers."""
+    """One application for both brokers. With `results`, the broker is also the result backend."""
 
-    def __init__(self, broker: str, queue: str, pool: str, prefetch: int) -> None:
+    def __init__(self, broker: str, queue: str, pool: str, prefetch: int, results: bool) -> None:
         self._pool = pool
-        self._app = celery.Celery(broker=broker)
+        self._app = celery.Celery(broker=broker, backend=broker if results else None)
         self._app.conf.update(
             task_default_queue=queue,
             # As with Conclave, a job survives the death of its worker.
             task_acks_late=True,
-            task_ignore_result=True,
+            task_ignore_result=not results,
             worker_prefetch_multiplier=prefetch,
             worker_enable_remote_control=False,
             broker_pool_limit=100,
@@ -83,8 +83,13 @@ class Celery:
 
 
 class CeleryOnConclave(Celery):
-    def __init__(self, endpoints: str, queue: str, pool: str, prefetch: int) -> None:
-        super().__init__(f"conclave://{endpoints}", queue, pool, prefetch)
+    def __init__(
+        self, endpoints: str, queue: str, pool: str, prefetch: int, results: bool = False
+    ) -> None:
+        super().__init__(f"conclave://{endpoints}", queue, pool, prefetch, results)
+        if results:
+            # The scheme alone would need the package to be installed.
+            self._app.conf.result_backend = f"conclave.celery:Backend+conclave://{endpoints}"
         self._app.conf.broker_transport = "conclave.celery:Transport"
         self._jobs = Conclave(endpoints, queue)
 
@@ -93,8 +98,10 @@ class CeleryOnConclave(Celery):
 
 
 class CeleryOnRedis(Celery):
-    def __init__(self, address: str, queue: str, pool: str, prefetch: int) -> None:
-        super().__init__(f"redis://{address}", queue, pool, prefetch)
+    def __init__(
+        self, address: str, queue: str, pool: str, prefetch: int, results: bool = False
+    ) -> None:
+        super().__init__(f"redis://{address}", queue, pool, prefetch, results)
         self._queue, self._redis = queue, redis.Redis.from_url(f"redis://{address}")
 
     def unfinished(self) -> int:

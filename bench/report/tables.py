@@ -193,6 +193,12 @@ LONE_CALLER = Table(
     ],
 )
 
+CELERY_RESULTS = Table(
+    "celery-results",
+    ["worker's CPU time per task", "on Conclave, µs", "on Redis, µs", "ratio, lower is better"],
+    [compared("clients:results", "worker-cpu-us", "Celery 5.7 with a result backend")],
+)
+
 FAILOVER = Table(
     "failover",
     ["seen by the clients", "Conclave", "etcd 3.7"],
@@ -329,6 +335,7 @@ TABLES = [
     RECIPES,
     CLIENTS,
     LONE_CALLER,
+    CELERY_RESULTS,
     FAILOVER,
     LATENCY,
     THROUGHPUT,
