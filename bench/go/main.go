@@ -20,6 +20,7 @@ var commands = map[string]func(arguments []string){
 	"progress":   benchProgress,
 	"queue":      benchQueue,
 	"shared":     benchShared,
+	"tenants":    benchTenants,
 	"timestamps": benchTimestamps,
 	"watchers":   benchWatchers,
 }
