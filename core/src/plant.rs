@@ -264,11 +264,11 @@ plants! {
     SnoozeOnlyTheJob "snooze-only-the-job" 3,
     ExceedAnOwnConcurrency "exceed-an-own-concurrency" 3,
     WaitForAFullBucket "wait-for-a-full-bucket" 3,
-    KeepAnIdleRecord "keep-an-idle-record" 2,
+    KeepAnIdleRecord "keep-an-idle-record" 3,
     ReserveNothingForGroups "reserve-nothing-for-groups" 3,
-    WaitOnlyInTheFirstQueue "wait-only-in-the-first-queue" 2,
-    ParkOnlyTheFirstQueue "park-only-the-first-queue" 2,
-    ServeAWaitTwice "serve-a-wait-twice" 2,
+    WaitOnlyInTheFirstQueue "wait-only-in-the-first-queue" 3,
+    ParkOnlyTheFirstQueue "park-only-the-first-queue" 3,
+    ServeAWaitTwice "serve-a-wait-twice" 3,
     CountSuspectsPerQueue "count-suspects-per-queue" 1,
 }
 
