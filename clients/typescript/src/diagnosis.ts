@@ -6,7 +6,6 @@ import { ConclaveError, safely, Unavailable } from "./errors.js";
 import { decodeError, type WireError } from "./wire.js";
 
 const UNRESOLVED = ["ENOTFOUND", "EAI_AGAIN"];
-const TEMPORARY_STATUSES = [408, 429, 500, 502, 503, 504];
 const TLS_ALERT = 0x15;
 // How Conclave, nginx, Go and Apache reject a request without TLS.
 const NEEDS_TLS = /speaks TLS only|sent to HTTPS port|to an HTTPS server|SSL-enabled server/;
@@ -24,11 +23,11 @@ export function decodeRejection(url: string, status: number, text: string, hasWo
   // Some proxies also respond in JSON, but not with a gRPC code.
   if (typeof body?.message === "string" && body.code >= 1 && body.code <= 16) return decodeError(body);
   const detail = `HTTP ${status} ${excerpt(text)}`.trim();
-  if (TEMPORARY_STATUSES.includes(status)) return new Unavailable(`${url}: ${detail}`, "", true);
+  if (isTemporary(status)) return new Unavailable(`${url}: ${detail}`, "", true);
   if (status === 413) return new ConclaveError(`${url}: ${detail}`, "REQUEST_TOO_LARGE");
   const reason = status === 404 ? "UNROUTED" : "";
-  // These come from `host-whitelist`, or from a proxy that may have forwarded the request.
-  if (hasWorked || status === 421 || status > 505) return new ConclaveError(`${url}: ${detail}`, reason);
+  // A member itself responds with 421 to a host name outside its `host-whitelist`.
+  if (hasWorked || status === 421) return new ConclaveError(`${url}: ${detail}`, reason);
   return new WrongEndpoint(NEEDS_TLS.test(text) ? expectsTls(url) : notConclave(url, detail), reason);
 }
 
@@ -47,6 +46,11 @@ export function unreachable(url: string, thrown: unknown, hasWorked: boolean): U
   const [failure, isUnresolved] = [`${url}: ${message || code}`.trim(), UNRESOLVED.includes(code)];
   const text = hasWorked || isUnresolved ? failure : advise(url, failure, rawPacket);
   return new Unavailable(text, "", !isUnresolved && code !== "ECONNREFUSED");
+}
+
+/** A proxy may have forwarded such a request. Some have statuses of their own, such as 524 for a timeout. */
+function isTemporary(status: number): boolean {
+  return status === 408 || status === 429 || (status >= 500 && status !== 501 && status !== 505);
 }
 
 /** `unparsed` is what the server has sent in place of HTTP. */

@@ -6,10 +6,11 @@ import type { TestContext } from "node:test";
 
 /**
  * `unrouted` responds with 404, and `hung` never. `cut` forwards the request, and closes the connection
- * instead of responding. An object is sent as a member's rejection, and an array as the lines of a stream,
- * which `hung` leaves open. A function delays the response until it resolves.
+ * instead of responding. A number also forwards it, and is the status of an empty response. An object is sent as a
+ * member's rejection, and an array as the lines of a stream, which `hung` leaves open. A function delays the response
+ * until it resolves.
  */
-type Fault = "unrouted" | "hung" | "cut" | Rejection | (object | "hung")[] | (() => Promise<void>) | undefined;
+type Fault = "unrouted" | "hung" | "cut" | number | Rejection | (object | "hung")[] | (() => Promise<void>) | undefined;
 type Rejection = { code: number; reason: string; message: string };
 export type FaultFor = (path: string, body: string) => Fault | Promise<Fault>;
 
@@ -30,6 +31,7 @@ export async function proxy(t: TestContext, target: string, faultFor: FaultFor):
     const forwarded = request({ host: "127.0.0.1", port, method, path, headers, agent: false }, async (response) => {
       if (typeof fault === "function") await fault();
       if (fault === "cut") outgoing.destroy();
+      else if (typeof fault === "number") outgoing.writeHead(fault).end();
       else response.pipe(outgoing.writeHead(response.statusCode ?? 502));
     });
     outgoing.on("close", () => forwarded.destroy());

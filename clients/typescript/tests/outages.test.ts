@@ -103,6 +103,14 @@ test("a put's timeout says that the job may exist if a response is lost, and spa
   await cluster.jobs("unknown", { ready: 3 });
 });
 
+test("a put is repeated after a proxy's own status for a failed server, and applies once", async (t) => {
+  // Cloudflare's statuses for a broken response and for a late one.
+  const statuses = [520, 524];
+  const endpoints = await proxy(t, cluster.endpoint, (path) => (path.endsWith("/submit") ? statuses.pop() : undefined));
+  await cluster.connect(t, { endpoints }).queue("forwarded").put("", { timeoutMs: LONG });
+  await cluster.jobs("forwarded", { ready: 1 });
+});
+
 test("a worker continues in a new session, and the old one's lock stays lost", async (t) => {
   const relay = await Relay.start(t, cluster.endpoint);
   const client = cluster.connect(t, { endpoints: relay.endpoint, ttlMs: 6000 });
