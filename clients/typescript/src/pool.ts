@@ -6,7 +6,7 @@ import type { SecureContext } from "node:tls";
 import { URL } from "node:url";
 import { now } from "./clock.js";
 import { lookup } from "./names.js";
-import { onAbort } from "./signals.js";
+import { isTimeout, onAbort } from "./signals.js";
 import { after } from "./timers.js";
 import { RENEW } from "./wire.js";
 
@@ -53,7 +53,11 @@ export class Pool {
     const isMultiplexed = this.kind === "multiplexed" && request.body.length <= MULTIPLEXED_BYTES_MAX;
     const connection = isMultiplexed ? this.#connection(request.url) : undefined;
     if (!connection) return this.#postHttp1(request);
-    const response = await postHttp2(connection, request);
+    const response = await postHttp2(connection, request).catch((error) => {
+      // The connection may be dead, and a caller with a short deadline never waits long enough to fail over.
+      if (isTimeout(error)) retire(connection);
+      throw error;
+    });
     if (response.status !== MISDIRECTED) return response;
     // A server with `host-whitelist` rejects HTTP/2 without TLS.
     response.body.resume();
@@ -68,11 +72,7 @@ export class Pool {
       agent.maxFreeSockets = 0;
       for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();
     }
-    for (const connection of this.#connections.values()) {
-      connection.close();
-      // A hung server would never let it finish closing.
-      after(UPGRADE_PAUSE, () => connection.destroy());
-    }
+    for (const connection of this.#connections.values()) retire(connection);
     this.#agents.clear();
     this.#connections.clear();
   }
@@ -113,6 +113,13 @@ export class Pool {
       this.#nextUpgrade.delete(url);
     });
   }
+}
+
+/** Closes a connection once its requests have ended. */
+function retire(connection: http2.ClientHttp2Session): void {
+  connection.close();
+  // A hung server would never let it finish closing.
+  after(UPGRADE_PAUSE, () => connection.destroy());
 }
 
 function postHttp2(connection: http2.ClientHttp2Session, request: Request): Promise<Response> {

@@ -19,6 +19,16 @@ test("calls move to HTTP/2", async (t) => {
   await eventually("responses in HTTP/2", async () => (await client.timestamp()) && relay.http2.includes('"first"'));
 });
 
+test("calls with a short timeout leave a dead HTTP/2 connection", async (t) => {
+  const relay = await Relay.start(t, open.endpoint);
+  const queue = open.connect(t, { endpoints: relay.endpoint }).queue("dead");
+  await eventually("responses in HTTP/2", async () => (await queue.put("")) && relay.http2.includes('"numbers"'));
+  relay.forgetHttp2();
+  const put = (): Promise<bigint> => queue.put("", { timeoutMs: 500 });
+  await assert.rejects(put, { reason: "DEADLINE_EXCEEDED" });
+  await eventually("a put on another connection", () => put().catch(() => undefined));
+});
+
 test("calls return to HTTP/1.1 if the server rejects HTTP/2", async (t) => {
   const relay = await Relay.start(t, strict.endpoint);
   const client = strict.connect(t, { endpoints: relay.endpoint });

@@ -10,6 +10,7 @@ export class Relay {
   #isUp = true;
   #server?: Server;
   readonly #sockets = new Set<Socket>();
+  readonly #http2Clients: Socket[] = [];
 
   static async start(t: TestContext, target: string): Promise<Relay> {
     const [relay, port] = [new Relay(), Number(target.split(":").at(-1))];
@@ -32,6 +33,11 @@ export class Relay {
     this.#server?.close();
   }
 
+  /** Forwards no more requests on the present HTTP/2 connections, like a gateway that has forgotten them. */
+  forgetHttp2(): void {
+    for (const client of this.#http2Clients) client.unpipe();
+  }
+
   up(): void {
     this.#isUp = true;
   }
@@ -44,6 +50,7 @@ export class Relay {
     const server = createConnection(port, "127.0.0.1");
     client.once("data", (preface) => {
       if (!preface.toString().startsWith("PRI ")) return;
+      this.#http2Clients.push(client);
       server.on("data", (chunk) => {
         this.http2 += chunk;
       });
