@@ -91,7 +91,6 @@ def test_bad_arguments_change_nothing(queue: Queue) -> None:
         lambda: queue.pause_group(""),
         lambda: queue.pause_group("acme", -1),
         lambda: queue.resume_group(unset),
-        lambda: queue.limit_group("acme", rate=-1),
         lambda: queue.group(""),
         lambda: queue.groups(0),
         lambda: queue.groups(1001),
@@ -102,6 +101,22 @@ def test_bad_arguments_change_nothing(queue: Queue) -> None:
     with pytest.raises(TypeError, match="its own group"):
         conclave.Snooze(60, group="acme")  # type: ignore[arg-type]
     assert queue.settings() is None
+
+
+@pytest.mark.parametrize("rate", [0.5, -1, float("inf")])
+def test_a_rate_is_a_whole_number_per_period(queue: Queue, rate: Any) -> None:
+    with pytest.raises(InvalidArgument, match=r"use rate=1, rate_period=2"):
+        queue.limit_group("acme", rate=rate)
+    for option in ("rate", "group_rate"):
+        with pytest.raises(InvalidArgument, match=f"use {option}=1, {option}_period=2"):
+            queue.configure(**{option: rate})
+    assert queue.settings() is None
+
+
+def test_a_whole_float_is_a_rate(queue: Queue) -> None:
+    rate: Any = 300 / 60
+    queue.configure(rate=rate)
+    assert (settings := queue.settings()) and settings.rate == 5
 
 
 def test_a_handler_snoozes_its_group(cluster: Cluster, queue: Queue, name: str) -> None:

@@ -79,6 +79,16 @@ class Groups:
             return await self._transport.call(f"/v1/queue/{method}", body)
 
 
+def checked_rate(rate: int | None, option: str) -> int | None:
+    """Rejects a negative or fractional rate. The cluster accepts a whole float, such as 5.0."""
+    if isinstance(rate, int | float) and (rate < 0 or rate % 1):
+        raise invalid(
+            f"{option} must be a whole number of jobs per {option}_period and not negative, but is "
+            f"{rate}; for one job every two seconds, use {option}=1, {option}_period=2"
+        )
+    return rate
+
+
 def encode_rate(count: int | None, period_ms: int | None, burst: int | None) -> Json | None:
     """None if nothing changes, since an old member rejects the field whatever its value."""
     return present(rate_max=count, rate_period_ms=period_ms, burst_max=burst) or None

@@ -11,7 +11,7 @@ from ._batches import is_small
 from ._clock import now
 from ._deadlines import no_deadline
 from ._engine import Engine, Link, Remote, brief, remote
-from ._groups import GroupInfo, Groups, encode_rate
+from ._groups import GroupInfo, Groups, checked_rate, encode_rate
 from ._handlers import TaskHandlers, check_handler
 from ._job_refs import JobRef
 from ._job_state import no_result
@@ -341,13 +341,14 @@ class Queue(Remote):
             attempt_timeout_ms=millis(attempt_timeout, "configure: attempt_timeout"),
             result_kept_ms=millis(keep_result, "configure: keep_result"),
             concurrency_max=concurrency,
-            rate_max=rate,
+            rate_max=checked_rate(rate, "rate"),
             rate_period_ms=millis(rate_period, "configure: rate_period"),
             burst_max=burst,
         )
         ordering = present(
             halt_on_dead=halt_on_dead, group_concurrency=group_concurrency, fair=fair
         )
+        group_rate = checked_rate(group_rate, "group_rate")
         period_ms = millis(group_rate_period, "configure: group_rate_period")
         body = present(queue=self.name, settings=settings, policy=policy, ordering=ordering or None)
         body |= present(
@@ -416,7 +417,8 @@ class Queue(Remote):
         They also apply to jobs that already wait. Those that are not given stay as they are, and
         zero removes one. `rate_period` and `burst` are kept only while the group has its own rate.
         """
-        own_rate = encode_rate(rate, millis(rate_period, "limit_group: rate_period"), burst)
+        period_ms = millis(rate_period, "limit_group: rate_period")
+        own_rate = encode_rate(checked_rate(rate, "rate"), period_ms, burst)
         await self._groups.configure(group, rate=own_rate, concurrency=concurrency)
 
     @brief
