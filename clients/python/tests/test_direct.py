@@ -1,5 +1,6 @@
 """Calls that a lone caller sends from its own thread."""
 
+import json
 import signal
 import socket
 import subprocess
@@ -31,6 +32,7 @@ from harness import (
 
 import conclave
 from conclave import Client
+from conclave._app_links import app_client
 from conclave._engine import _Call
 from conclave._requests import Request, Requests
 from conclave._wire import encode
@@ -326,6 +328,20 @@ def test_closing_during_an_attempt_fails_it(proxy: Proxy, proxied: Client, name:
     assert (error.reason, error.may_have_applied) == ("CLIENT_CLOSED", True)
 
 
+def test_closing_an_apps_client_fails_a_queued_call(cluster: Cluster, name: str) -> None:
+    with app_client(cluster.endpoints, {}) as client, ThreadPoolExecutor() as threads:
+        engine = client._inner._engine
+        # The call looks its engine up again, and finds a new one that has yet to start.
+        with mock.patch("conclave._engine.NativeThread.start"):
+            with stalled(client), mock.patch.object(engine, "post", wraps=engine.post) as handed:
+                get = threads.submit(client.keys.get, name)
+                until(lambda: handed.call_args_list)
+                client._inner._link.close()
+            error = get.exception(WAIT)
+        client._inner._engine.thread.start()
+    assert isinstance(error, conclave.Error) and error.reason == "CLIENT_CLOSED"
+
+
 def test_a_connection_that_was_closed_while_idle_gets_no_request(
     cluster: Cluster, name: str
 ) -> None:
@@ -391,7 +407,7 @@ def test_puts_pass_through_nginx(cluster: Cluster, name: str, tmp_path: Path) ->
             nginx.kill()
 
 
-def test_puts_follow_the_leader_and_leave_a_hung_one(
+def test_calls_follow_the_leader_and_leave_a_hung_one(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def is_at_leader() -> bool:
@@ -401,12 +417,34 @@ def test_puts_follow_the_leader_and_leave_a_hung_one(
     monkeypatch.setattr("conclave._direct.PATIENCE", 2)
     with Cluster(3) as cluster:
         first = leader(cluster)
-        with conclave.connect([cluster.endpoints[first - n] for n in (1, 2, 0)], ttl=600) as client:
+        endpoints = [cluster.endpoints[first - n] for n in (1, 2, 0)]
+        with (
+            conclave.connect(endpoints, ttl=600) as client,
+            conclave.connect(endpoints, ttl=600) as reader,
+            conclave.connect(endpoints, ttl=600) as writer,
+            conclave.connect(endpoints, ttl=600) as frequent_writer,
+        ):
+            frequent_writer.keys.put(name, "x")
+            assert line_of(frequent_writer).url != f"http://{endpoints[-1]}"
+            line_of(reader)
+            to_leader = line_of(writer)
             until(is_at_leader)
             halt(cluster.pids[first], signal.SIGSTOP)
             client.queue(name).put("x")
             until(is_at_leader)
             assert bodies(client, name) == [b"x"]
+            # A call that awaited the hung member would use up all of its time, and fail.
+            monkeypatch.setattr("conclave._transport.ATTEMPT_TIMEOUT", WAIT)
+            with mock.patch.object(to_leader, "attempt", side_effect=AssertionError):
+                writer.keys.put(name, "y")
+            assert version(reader, name) == 2
+
+
+def test_a_large_call_is_encoded_once(client: Client, name: str) -> None:
+    line_of(client)
+    with mock.patch("json.dumps", wraps=json.dumps) as dumps:
+        client.keys.put(name, LARGE)
+    assert sum("compare" in call.args[0] for call in dumps.call_args_list) == 1
 
 
 def test_a_new_certificate_gets_a_new_connection(name: str, tmp_path: Path) -> None:

@@ -6,8 +6,11 @@ that succeeds within `PATIENCE`, the call ends without the engine.
 
 At the first step that cannot be done so, the same coroutine moves to the engine's loop, and stays
 there. So failover, logins, deadlines and errors remain the engine's job, and so does connecting,
-which can hang. The engine treats the outcome of a direct attempt as that of its own first one. But
-if a request has an ID and no response, it repeats it at once, which is safe.
+which can hang. The engine treats the outcome of a direct attempt as that of its own first one.
+
+Direct calls prefer the leader, but a call through a follower outlasts a hung leader. So the engine
+awaits a late response only from its current endpoint, and only if the request has no ID. It repeats
+any other request at once. A write that must not be repeated is thus sent only to that endpoint.
 """
 
 import _thread
@@ -18,7 +21,9 @@ import traceback
 import types
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+import msgspec
 
 from ._clock import now, sleep
 from ._connection import Answered, Connection, Credentials
@@ -105,14 +110,19 @@ class Direct:
     def is_on_caller(self) -> bool:
         return not self._engine.thread.is_current
 
-    def attempt(self, path: str, body: Body, request: Request) -> Json | None:
+    def attempt(
+        self, path: str, body: Body, request: Request, idempotent: bool = True
+    ) -> Json | None:
         """Makes a request's first attempt on this thread. None if the engine must take over."""
         if (line := self._usable_line()) is None:
             return None
-        data = json.dumps(body() if callable(body) else body).encode()
-        if len(data) > LARGE_BODY or not line.reserve():
+        is_current = line.url == self._engine.settings.urls[self._engine.transport.current]
+        if not (idempotent or is_current):
             return None
-        return line.attempt(path, data, request)
+        data = _encode_if_small(body() if callable(body) else body)
+        if data is None or not line.reserve():
+            return None
+        return line.attempt(path, data, request, is_awaited=is_current and not request.number)
 
     def _usable_line(self) -> "Line | None":
         """For a call that is sent alone."""
@@ -151,16 +161,14 @@ class Direct:
 
     async def _offer(self, line: "Line", transport: Transport) -> None:
         """Opens the line, and returns when it should be replaced."""
-        credentials, moves = transport.credentials(), transport.moves
+        route = _route(transport)
         if not transport.is_ready:
             return
-        await self._engine.loop.run_in_executor(
-            None, line.open, lambda: _connect(transport, credentials)
-        )
+        await self._engine.loop.run_in_executor(None, line.open, lambda: _connect(transport, route))
         self._line = line
         while not line.is_retired and now() < line.used + IDLE_MAX:
             await sleep(CHECK_INTERVAL)
-            if (credentials, moves) != (transport.credentials(), transport.moves):
+            if route != _route(transport):
                 return
 
 
@@ -185,6 +193,10 @@ class Line:
         self._release()
 
     @property
+    def url(self) -> str:
+        return self._connection.url
+
+    @property
     def is_free(self) -> bool:
         return not self._turn.locked()
 
@@ -192,8 +204,13 @@ class Line:
         """Takes the connection for one `attempt`, if it is free."""
         return self._turn.acquire(blocking=False)
 
-    def attempt(self, path: str, data: bytes, request: Request) -> Json | None:
-        """Returns None if the engine must take over, and sets `request.pending` for it."""
+    def attempt(
+        self, path: str, data: bytes, request: Request, is_awaited: bool = False
+    ) -> Json | None:
+        """Returns None if the engine must take over.
+
+        `request.pending` then has a rejection, or the connection if a late response `is_awaited`.
+        """
         connection, is_intact = self._connection, False
         try:
             connection.check()
@@ -212,7 +229,7 @@ class Line:
         except (OSError, ValueError, Error) as error:
             if _is_from_the_program(error):
                 raise
-            if request.may_have_applied and not request.number:
+            if request.may_have_applied and is_awaited:
                 request.pending = connection
             return None
         finally:
@@ -243,13 +260,39 @@ def _rest_of(work: Any) -> Generator[Any, Any, Any]:
     return (yield from work)
 
 
-def _connect(transport: Transport, credentials: Credentials) -> tuple[Connection, str | None]:
-    """Connects to the leader if it is an endpoint, since a follower would forward each call.
+def _encode_if_small(body: Json) -> bytes | None:
+    """The engine encodes a large body itself, so msgspec first measures it, which is far faster."""
+    try:
+        if len(msgspec.json.encode(body)) > LARGE_BODY:
+            return None
+    except (TypeError, UnicodeError, OverflowError):
+        return None
+    data = json.dumps(body).encode()
+    return data if len(data) <= LARGE_BODY else None
 
-    Also returns the leader's term, unless there is no choice of endpoints.
+
+class _Route(NamedTuple):
+    """What a connection was opened for. It is replaced when this changes."""
+
+    credentials: Credentials
+    moves: int
+    seeks_leader: bool
+
+
+def _route(transport: Transport) -> _Route:
+    has_choice = len(transport.settings.urls) > 1
+    seeks_leader = has_choice and now() >= transport.last_unrepeatable + IDLE_MAX
+    return _Route(transport.credentials(), transport.moves, seeks_leader)
+
+
+def _connect(transport: Transport, route: _Route) -> tuple[Connection, str | None]:
+    """Connects to the current endpoint, or else to the leader, which forwards no call.
+
+    Also returns the leader's term, if the route seeks the leader.
     """
-    urls, first, term = transport.settings.urls, transport.current, None
-    for url in urls[first:] + urls[:first] if len(urls) > 1 else ():
+    urls, first, credentials = transport.settings.urls, transport.current, route.credentials
+    term = None
+    for url in urls[first:] + urls[:first] if route.seeks_leader else ():
         with suppress(OSError, ValueError, Error), ExitStack() as closing:
             connection = Connection(url, credentials, transport.sockets)
             closing.callback(connection.close)

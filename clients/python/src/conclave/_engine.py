@@ -480,8 +480,10 @@ def run_blocking(
 ) -> T:
     """Calls a `remote` or `brief` method of `own`, and waits for it."""
     engine, unwrapped = own._engine, vars(method).get("_on_any_thread")
-    run = engine.direct.run if unwrapped else engine.block
-    return run((unwrapped or method)(own, *args, **kwargs))
+    if unwrapped and engine.direct.is_free():
+        result: T = engine.direct.begin(unwrapped(own, *args, **kwargs))
+        return result
+    return engine.block(method(own, *args, **kwargs))
 
 
 def waker(event: asyncio.Event) -> Callable[[], None]:

@@ -77,6 +77,8 @@ class Transport:
     def __init__(self, settings: Settings, direct: "Direct") -> None:
         self.settings, self.direct = settings, direct
         self.current = self.moves = 0
+        # When the latest write began that must not be repeated.
+        self.last_unrepeatable = -math.inf
         self.sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
         self.renewals, self.unused = Pool(self.sockets), Pool(self.sockets, reuse=False)
         self._pool = Pool(self.sockets)
@@ -161,9 +163,11 @@ class Transport:
         request = request or Request()
         retry_timeout = retry_timeout or self.settings.timeout
         deadline = now() + retry_timeout
+        if not idempotent:
+            self.last_unrepeatable = now()
         try:
             if self.direct.is_on_caller:
-                if (response := self.direct.attempt(path, body, request)) is not None:
+                if (response := self.direct.attempt(path, body, request, idempotent)) is not None:
                     return response
                 await to_engine(request.may_have_applied)
             # A request that is sent already has nothing to queue for.
