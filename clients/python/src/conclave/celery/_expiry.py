@@ -12,7 +12,7 @@ from .._keys import read
 from .._wire import Json, encode
 from ..errors import Error
 
-# Keys live this much longer at most. With users, each write visits all keys of its lease.
+# Keys live this much longer at most.
 STEP_MAX = 10
 
 # The cluster's time minus `now()`, rounded up. A wrong local clock must not shorten any lease.
