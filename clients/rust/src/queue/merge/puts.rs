@@ -171,9 +171,25 @@ async fn abandoned(puts: &mut [Put]) {
 /// Whether no attempt was applied. `is_uncertain`: an earlier attempt had no known outcome.
 pub(crate) fn is_definite(error: &Error, is_uncertain: bool) -> bool {
     match error {
+        // The cluster has not looked at the retry.
+        error if error.is_login_rejection() => !is_uncertain,
         // A retry of an applied call would have succeeded, unless a proxy stopped it.
         Error::QueueFull { .. } => true,
         Error::InvalidArgument { message, .. } if !message.starts_with(TOO_LARGE) => true,
         error => !is_uncertain && !error.may_have_applied(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rejected_login_says_nothing_about_an_earlier_attempt() {
+        let rejected = Error::InvalidArgument {
+            reason: "INVALID_ARGUMENT".into(),
+            message: "etcdserver: authentication failed".into(),
+        };
+        assert!(is_definite(&rejected, false) && !is_definite(&rejected, true));
     }
 }
