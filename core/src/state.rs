@@ -887,8 +887,11 @@ impl<M: Machine> State<M> {
         if changes.is_empty() {
             return Settled::default();
         }
-        let replaced = changes.records.iter().flat_map(|change| &change.before);
-        applied.work += changes.len() + self.machine.extra_work(replaced);
+        applied.work += changes.len();
+        if !changes.records.is_empty() {
+            let replaced = changes.records.iter().flat_map(|change| &change.before);
+            applied.work += self.machine.extra_work(replaced);
+        }
         match self.recorder() {
             (machine, Some(mut recorder)) => {
                 machine.settle_and_record(changes, cause, &mut recorder)

@@ -230,7 +230,8 @@ impl Commands<'_, '_> {
             claims.load = self.begin_claims(claims.taker).load;
         }
         // Only the turns of a fair queue need the newest job number.
-        let newest = queue.ordering().fair().then(|| self.newest()).unwrap_or(0);
+        let is_fair = queue.ordering().fair();
+        let newest = if is_fair { self.newest() } else { 0 };
         let token = self.context.records.revision();
         let view = self.context.view();
         let ready = picks(
@@ -421,7 +422,7 @@ fn may_start(
     let is_halted = !job.unordered && halted_by.is_some_and(|dead| dead < number);
     let claims = group.map_or(0, |(group, added)| group.claims() + added);
     let own = group.and_then(|(group, _)| group.own_concurrency(|| job.halt_on_dead));
-    let has_room = claims <= own.unwrap_or(job.group_concurrency.max(1)) as usize;
+    let has_room = claims <= own.unwrap_or(job.group_concurrency).max(1) as usize;
     let must_wait = group.is_some_and(|(group, _)| group.must_wait());
     check(is_ready, "a job is due and unclaimed", number)
         && check(is_released, "a held job does not start", number)

@@ -74,7 +74,7 @@ pub(in crate::queue) fn picks<'a>(
         });
         let concurrency = |group: &Group| {
             let own = group.own_concurrency(|| entry.halts());
-            own.unwrap_or(entry.group_concurrency())
+            own.unwrap_or_else(|| entry.group_concurrency())
         };
         if let Some(group) = group.filter(|group| concurrency(group) > 1)
             && let started = started.and(number, entry)
