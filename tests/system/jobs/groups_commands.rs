@@ -79,7 +79,7 @@ async fn a_paused_group_is_explained_left_by_a_drain_and_resumed() {
     let cluster = Cluster::ready("command-group-pause", 1).await;
     ok(&cluster, "put q x --group acme").await;
     notes(&cluster, "pause q --group acme", "").await;
-    notes(&cluster, "pause q --group acme --for 1s", "without an end").await;
+    notes(&cluster, "pause q --group acme --for 1s", "a longer pause").await;
     notes(&cluster, "pause q --group a\x1b[2J --for 1h", "has no jobs").await;
     shows(
         &cluster,
