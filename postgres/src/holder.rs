@@ -23,7 +23,7 @@ use crate::{
     connection::UrlSource,
     error::{Error, is_forbidden},
     metrics::Metrics,
-    outbox::{Batch, Outbox, Queues, ROWS_MAX, Rejection},
+    outbox::{Outbox, Queues, ROWS_MAX, Rejection},
     position,
     retries::Retries,
     row::{Row, by_queue},
@@ -116,6 +116,7 @@ impl<'a> Holder<'a> {
     async fn send_shared(&self, poll: Duration) -> Result<Infallible, Error> {
         // The queue that filled the last put; empty if none did.
         let mut previous = String::new();
+        let mut took_before = Duration::ZERO;
         loop {
             let skipped = self.retries.borrow().queues();
             let queues = Queues::After {
@@ -124,11 +125,14 @@ impl<'a> Holder<'a> {
             };
             let batch = self.outbox.read(queues, ROWS_MAX).await?;
             self.send(&self.outbox, &batch.rows).await?;
+            // A single slow read only shows that a machine was busy for a moment.
+            let rest = rest_after(batch.took.min(took_before));
+            took_before = batch.took;
             match batch.rows.last() {
                 Some(last) if batch.is_full => previous.clone_from(&last.queue),
                 _ if !previous.is_empty() => previous.clear(),
-                Some(_) => sleep(rest_after(&batch).max(poll / BUSY_POLLS)).await,
-                None => sleep(rest_after(&batch).max(poll)).await,
+                Some(_) => sleep(rest.max(poll / BUSY_POLLS)).await,
+                None => sleep(rest.max(poll)).await,
             }
         }
     }
@@ -168,7 +172,7 @@ impl<'a> Holder<'a> {
                 outbox.reject(&queues[0], &postponed).await?;
             } else if self.send(outbox, &batch.rows).await? {
                 // This rest delays no other queue, so it may exceed the limit.
-                let rest = rest_after(&batch).max(batch.took).max(poll);
+                let rest = rest_after(batch.took).max(batch.took).max(poll);
                 self.retries.borrow_mut().passed(&queues, &batch, rest);
             }
         }
@@ -234,8 +238,8 @@ impl<'a> Holder<'a> {
 }
 
 /// The least rest after a read that was not full.
-fn rest_after(batch: &Batch) -> Duration {
-    REST_MAX.min(REST_FACTOR * batch.took)
+fn rest_after(took: Duration) -> Duration {
+    REST_MAX.min(REST_FACTOR * took)
 }
 
 fn is_full(error: &PutError) -> bool {

@@ -231,8 +231,8 @@ def test_the_recipe_for_staging_leaves_nothing_of_production(db: Database) -> No
     assert db.relay_name() != production and not db.sql("TABLE conclave.outbox")
 
 
-def test_the_relay_rests_after_a_slow_read(db: Database, relay: StartRelay) -> None:
-    """Each read takes at least 100 ms. The first finds no row, and the second finds one."""
+def test_the_relay_rests_after_two_slow_reads(db: Database, relay: StartRelay) -> None:
+    """Each read takes at least 100 ms. The second finds a row, and the third finds none."""
     db.sql("""
         CREATE TABLE reads (number serial, at timestamptz DEFAULT clock_timestamp());
         ALTER FUNCTION conclave.relay_read SET SCHEMA public;
@@ -246,7 +246,7 @@ def test_the_relay_rests_after_a_slow_read(db: Database, relay: StartRelay) -> N
         $$;
     """)
     relay()
-    eventually(lambda: db.sql("SELECT number FROM reads WHERE number = 3"))
-    starts = db.sql("SELECT at FROM reads ORDER BY number")
+    eventually(lambda: db.sql("SELECT number FROM reads WHERE number = 4"))
+    starts = db.sql("SELECT at FROM reads WHERE number > 1 ORDER BY number")
     # A busy machine only lengthens these.
     assert all((b - a).total_seconds() >= 0.5 for a, b in itertools.pairwise(starts))
