@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,7 +21,7 @@ const nginxConfig = `daemon off; master_process off; pid nginx.pid; events {}
 http {
 	access_log off;
 	client_body_temp_path t1; proxy_temp_path t2; fastcgi_temp_path t3; uwsgi_temp_path t4; scgi_temp_path t5;
-	server { listen %s http2; %s location / { grpc_pass grpc://%s; } }
+	%s
 }`
 
 // behindNginx returns a client that reaches the shared member through nginx, whose limits are the
@@ -30,10 +31,15 @@ func behindNginx(t *testing.T, directives string) *conclave.Client {
 }
 
 func startNginx(t *testing.T, directives string) conclave.Config {
-	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
-	ok(t, listener.Close()) // It only chose a free port.
-	address, directory := listener.Addr().String(), t.TempDir()
-	config := fmt.Sprintf(nginxConfig, address, directives, strings.TrimPrefix(shared.Config.Endpoints[0], "http://"))
+	address := unusedAddress(t)
+	runNginx(t, fmt.Sprintf("server { listen %s http2; %s location / { grpc_pass grpc://%s; } }", address, directives, sharedAddress()))
+	return conclave.Config{Endpoints: []string{address}}
+}
+
+func sharedAddress() string { return strings.TrimPrefix(shared.Config.Endpoints[0], "http://") }
+
+func runNginx(t *testing.T, servers string) {
+	directory, config := t.TempDir(), fmt.Sprintf(nginxConfig, servers)
 	ok(t, os.WriteFile(filepath.Join(directory, "nginx.conf"), []byte(config), 0o600))
 	binary, err := exec.LookPath("nginx")
 	if err != nil {
@@ -46,7 +52,22 @@ func startNginx(t *testing.T, directives string) conclave.Config {
 	nginx.Stderr = t.Output()
 	ok(t, nginx.Start())
 	t.Cleanup(func() { _, _ = nginx.Process.Kill(), nginx.Wait() })
-	return conclave.Config{Endpoints: []string{address}}
+}
+
+func TestTheManualsNginxPassesALargeToken(t *testing.T) {
+	ctx, _ := begin(t)
+	forGRPC, forJSON, member := unusedAddress(t), unusedAddress(t), sharedAddress()
+	addresses := strings.NewReplacer("10.0.0.100:2379", forGRPC, "10.0.0.100:8379", forJSON,
+		"10.0.0.1:2379", member, "10.0.0.2:2379", member, "10.0.0.3:2379", member)
+	runNginx(t, addresses.Replace(string(must(os.ReadFile("../../contrib/proxies/nginx.conf"))(t))))
+	token := strings.Repeat("x", 60_000)
+	must(connect(t, conclave.Config{Endpoints: []string{forGRPC}, Token: token}).Timestamp(ctx))(t)
+
+	request := must(http.NewRequestWithContext(ctx, "GET", "http://"+forJSON+"/health", nil))(t)
+	request.Header.Set("Authorization", token)
+	response := must(http.DefaultClient.Do(request))(t)
+	defer response.Body.Close()
+	equal(t, response.StatusCode, http.StatusOK)
 }
 
 func TestLongCallsDoNotUseUpAProxysStreams(t *testing.T) {
