@@ -100,6 +100,40 @@ func TestAHolderOutlastsALeaderThatRejectsItsToken(t *testing.T) {
 	ok(t, receive(t, observed))
 }
 
+func TestAnObserverAwaitsALateTokenAfterAnOutage(t *testing.T) {
+	ctx, name := begin(t)
+	cluster, proxy := conclavetest.Start(t, conclavetest.Options{}), startProxy(t)
+	proxy.redirect(cluster)
+	for _, arguments := range []string{"user add root", "user grant root root", "auth enable"} {
+		administer(t, ctx, cluster, arguments, "pw")
+	}
+	issue := func() string {
+		login, issued := &etcdserverpb.AuthenticateRequest{Name: "root", Password: "pw"}, &etcdserverpb.AuthenticateResponse{}
+		ok(t, cluster.Client(t).Conn().Invoke(ctx, "/etcdserverpb.Auth/Authenticate", login, issued))
+		return issued.Token
+	}
+	client, log := logging(t, conclave.Config{Endpoints: proxy.config.Endpoints, Timeout: 2 * time.Second})
+	tokens := make(chan string, 3)
+	client.SetTokenSource(func(context.Context) (string, error) { return <-tokens, nil })
+	// The source repeats the old token once before it has the new one.
+	old := issue()
+	tokens <- old
+	tokens <- old
+	next, stop := iter.Pull2(client.Election(name).Observe(ctx))
+	_, err, _ := next()
+	ok(t, err)
+	observed := spawn(func() error { defer stop(); _, err, _ := next(); return err })
+
+	proxy.disconnect()
+	administer(t, ctx, cluster, "user passwd root", "pw")
+	tokens <- issue()
+	other := connect(t, conclave.Config{Endpoints: cluster.Config.Endpoints, User: "root", Password: "pw"})
+	must(other.Election(name).Campaign(ctx, nil))(t)
+	eventually(t, func() bool { return log.count("no member serves the stream") > 0 })
+	proxy.isDown.Store(false)
+	ok(t, receive(t, observed))
+}
+
 func TestTokenFileKeepsTheLastToken(t *testing.T) {
 	ctx, _ := begin(t)
 	file := filepath.Join(t.TempDir(), "token")
