@@ -47,7 +47,9 @@ jobs:
       - uses: ./.github/actions/set-up
       - name: Install the tools for arm64 and for images
         run: |
-          apt-get install -q -y --no-install-recommends buildah gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+          dpkg --add-architecture arm64
+          apt-get update -q
+          apt-get install -q -y --no-install-recommends buildah gcc-aarch64-linux-gnu libc6-dev libc6-dev:arm64
           rustup target add aarch64-unknown-linux-gnu
       - run: .ci/package
       - run: .ci/package-test
