@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import WAIT, Proxy, free_port, post, rejection, server, until
+from harness import WAIT, Proxy, free_port, post, rejection, response, server, until
 
 import conclave
 from conclave import Client, Error, InvalidArgument, Job, NewJob, aio
@@ -157,6 +157,27 @@ def test_a_stop_keeps_the_session_while_an_old_member_refuses_the_take(
     with working(proxied, ["a", "b"], print):
         until(lambda: proxy.rejected)
     assert not session.lost
+
+
+@pytest.mark.parametrize(
+    "error",
+    [rejection(401, 16, "LOGIN_OVER"), response(404, {"message": "no route"})],
+    ids=["late token", "proxy without a route"],
+)
+def test_a_passing_rejection_does_not_make_a_worker_ask_each_queue(
+    proxy: Proxy, name: str, tmp_path: Path, takes: list[Json], error: bytes
+) -> None:
+    (token := tmp_path / "token").write_text("any")
+    proxy.reject, proxy.rejection, ran = {b"/v1/queue/take"}, error, list[Job]()
+    with (
+        conclave.connect(proxy.endpoint, token_file=token) as client,
+        working(client, [name, f"{name}-other"], ran.append),
+    ):
+        until(lambda: proxy.rejected)
+        proxy.reject = set()
+        client.queue(name).put("")
+        until(lambda: ran)
+    assert all("queues" in it for it in takes)
 
 
 def test_bad_lists_of_queues_are_rejected(client: Client, name: str) -> None:

@@ -3,8 +3,9 @@
 One take can name up to 100 queues, and then costs no more than a take for one. But the cluster
 refuses it as a whole if it runs 0.1.6, or if one of the queues is forbidden.
 
-So after a refusal, for whatever reason, the consumer makes one take for each queue. Its first take
-after a minute tries the lists again. A refusal has claimed nothing, so switching is safe.
+So after a refusal, the consumer makes one take for each queue. Its first take after a minute tries
+the lists again. A refusal has claimed nothing, so switching is safe. An outage or a rejected login
+is no refusal, since it would fail any take.
 """
 
 import math
@@ -16,8 +17,8 @@ from ._jobs import Job
 from ._queue_lists import QUEUES_MAX, QueueList
 from ._rotation import Rotation
 from ._tasks import log
-from ._wire import Unsupported
-from .errors import Error, SessionLost, Unavailable
+from ._wire import Unrouted, Unsupported
+from .errors import Error, SessionLost, Unauthenticated, Unavailable
 
 RETRY_LISTS_AFTER = 60.0
 
@@ -71,8 +72,8 @@ class Takes:
         if self._in_order and error.reason == "UPGRADE_UNFINISHED":
             message = "a worker that serves queues in order needs 0.1.7; finish the upgrade"
             raise Unsupported(message, error.reason) from error
-        is_outage = isinstance(error, Unavailable | SessionLost) or self._engine.is_closed
-        if is_outage or self._in_order:
+        fails_any_take = isinstance(error, Unavailable | Unrouted | SessionLost | Unauthenticated)
+        if fails_any_take or self._engine.is_closed or self._in_order:
             raise error
         self._together.close()
         self._separately_until = now() + RETRY_LISTS_AFTER
