@@ -43,7 +43,7 @@ from django.db import connection
 from django.utils import timezone
 from django_tasks import default_task_backend as backend, task_backends
 from django_tasks.exceptions import TaskResultDoesNotExist
-from servers import eventually
+from servers import BINARY, eventually, run
 import conclave.postgres
 from conclave.django import TaskResultUnavailable
 from shop.tasks import *
@@ -99,8 +99,20 @@ for wrong in "0", "0-", mistyped, str(job.number), f"{job.number}{later.id[1:]}"
 default.cancel(job.number)
 raises(TaskResultDoesNotExist, backend.get_result, later.id)
 
-# Servers before 0.1.7 forget the key of a finished job.
-show = backend._show
+# After a restore, a row can become a job again. Its former number is then free, or another job's.
+show, mail = backend._show, backend.client.queue("shop.mail")
+for other in None, show(default.put("another job")):
+    again = describe.enqueue("")
+    eventually(lambda: count_rows() == 0)
+    backend.get_result(again.id)
+    [former] = mail.find(key=again.id.partition("-")[2])
+    run(BINARY, "queue", "purge", "shop.mail")
+    mail.put(former.body, key=former.key)
+    backend._show = lambda number: other if number == former.number else show(number)
+    assert backend.get_result(again.id).status == "READY"
+
+# A job that was found needs no further search, even if a server before 0.1.7 forgets its key.
+conclave.Queue.find = None
 backend._show = lambda number: (info := show(number)) | {"job": info["job"] | {"key": ""}}
 assert backend.get_result(ann.id).status == "SUCCESSFUL"
 """

@@ -93,8 +93,8 @@ class Backend(BaseTaskBackend):
         """Also raises `TaskResultDoesNotExist` if the job was cancelled, or its result expired.
 
         For a task that was enqueued in a database, it raises `TaskResultUnavailable` while there is
-        no job, whatever the cause, and if this backend lacks the option `database`. Finding a
-        finished one needs all members to run 0.1.7.
+        no job, whatever the cause, and if this backend lacks the option `database`. A finished one
+        is found only if it finished after the cluster's switch to 0.1.7.
         """
         info = self._job_of(result_id := str(result_id))
         if info is None or info["cancelled"]:
@@ -149,9 +149,7 @@ class Backend(BaseTaskBackend):
             raise TaskResultUnavailable(
                 f"the task was enqueued in a database, but TASKS[{self.alias!r}] names none"
             )
-        if info := self._show(_outbox_ids.find_number(self.client, queues, secret)):
-            return info
-        raise _outbox_ids.unavailable(secret)
+        return _outbox_ids.find_job(self.client, queues, secret, self._show)
 
     def _show(self, number: int) -> Json | None:
         engine = self.client._inner._engine

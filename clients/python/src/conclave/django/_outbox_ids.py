@@ -9,9 +9,11 @@ rest and the queue's name, which tells where to search, and spares a mistyped ID
 import functools
 import secrets
 import zlib
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 
 from .._blocking import Client
+from .._wire import Json, decode
 from ._framework import TaskException
 
 NO_NUMBER = 0
@@ -41,23 +43,46 @@ def queues_of(secret: str, queues: Iterable[str]) -> tuple[str, ...]:
     return tuple(queue for queue in queues if secret == _with_checksum(queue, random))
 
 
-def unavailable(secret: str) -> TaskResultUnavailable:
-    return TaskResultUnavailable(
+def find_job(
+    client: Client, queues: tuple[str, ...], secret: str, show: Callable[[int], Json | None]
+) -> Json:
+    """Raises `TaskResultUnavailable` if none of the queues has the job."""
+    found = _last_found(client, secret)
+    # After a restore, the row can have become a job again, under another number.
+    if found.number and (info := show(found.number)) and _has_secret(info, secret):
+        return info
+    found.number = _search(client, queues, secret)
+    if found.number and (info := show(found.number)):
+        return info
+    raise TaskResultUnavailable(
         f"the task {NO_NUMBER}-{secret} has no job: it waits in the outbox for its commit or for "
         "the relay, or it was rolled back, or its result has expired"
     )
 
 
-# A search reads the whole queue, so polling must not repeat it. Exceptions are not cached.
+@dataclass
+class _Found:
+    number: int = NO_NUMBER
+
+
 @functools.lru_cache(maxsize=4096)
-def find_number(client: Client, queues: tuple[str, ...], secret: str) -> int:
-    """Raises `TaskResultUnavailable` if none of the queues has the job."""
+def _last_found(client: Client, secret: str) -> _Found:
+    """A search reads the whole queue, so polling must not repeat it while the job exists."""
+    return _Found()
+
+
+def _has_secret(info: Json, secret: str) -> bool:
+    """A job that finished before the switch to 0.1.7 has it only in its result."""
+    return info["job"]["key"] == secret or secret.encode() in decode(info["result"])
+
+
+def _search(client: Client, queues: tuple[str, ...], secret: str) -> int:
     for queue in map(client.queue, queues):
         # In this order, a job that finishes meanwhile is not missed.
         for finished in (False, True):
             if jobs := queue.find(key=secret, finished=finished, limit=1):
                 return jobs[0].number
-    raise unavailable(secret)
+    return NO_NUMBER
 
 
 def _with_checksum(queue: str, random: str) -> str:
