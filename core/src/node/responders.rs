@@ -93,7 +93,11 @@ impl<M: Machine> Responders<M> {
 
     pub(super) fn fail_all(&mut self, failure: Failure) {
         while let Some((_, started)) = self.0.pop_first() {
-            started.respond.fail(failure);
+            let timing = Timing {
+                was_blocked: started.was_blocked,
+                ..Timing::default()
+            };
+            started.respond.call(Err(failure), timing);
         }
     }
 }

@@ -168,6 +168,22 @@ async fn slow_requests_are_logged_with_their_phases_and_waits_are_not_slow() {
 }
 
 #[tokio::test]
+async fn a_wait_that_a_stop_ends_is_not_slow() {
+    let mut cluster = Cluster::ready("slow-stop", 1).await;
+    let _worker = cluster.begin(["queue", "work", "mail", "--", "true"]);
+    let queues = cluster.client().queues();
+    eventually("the wait", async || {
+        let queue = queues.queue("mail").await.ok()?;
+        queue.filter(|it| it.waiting == 1)
+    })
+    .await;
+    // Longer than a request may take without a warning.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(cluster.stop(0).await, 0);
+    assert!(!cluster.log(0).contains(r#"call="Queue/Take""#));
+}
+
+#[tokio::test]
 #[ignore = ".ci/run loads"]
 async fn one_member_reports_the_callers_of_all_and_hides_other_users() {
     let cluster = recording(Cluster::ready("callers-balanced", 3).await).await;
