@@ -109,7 +109,8 @@ impl ClientBuilder {
     }
 
     /// Like [`ClientBuilder::token`], with the token in this file. When a server rejects the token,
-    /// the file is read again, so another program can replace it before it expires.
+    /// the file is read again, so another program can replace it before it expires. If that program
+    /// is late, calls fail, but workers, leader loops and slots that have been running wait for it.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the file cannot be read or contains invalid characters.

@@ -27,8 +27,10 @@ use crate::{
 
 /// The pause between attempts to open a session, each of which retries for five seconds.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The pause between requests that a member is too old for, or that the cluster has no space for.
+/// The pause between requests that are rejected for now, such as for a lack of space.
 pub(crate) const REJECTED_PAUSE: Duration = Duration::from_secs(5);
+/// The pause between attempts to open a session while the token is rejected, which fail at once.
+const TOKEN_PAUSE: Duration = Duration::from_secs(1);
 /// How long a loop that has ended waits for its session to close. It expires otherwise.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -74,8 +76,16 @@ impl Client {
         self.transport.failure_since(0)
     }
 
+    /// Whether this error rejects the token in a file that has worked before. The program that
+    /// writes the file may merely be late, so workers and leader loops treat that like an outage.
+    #[doc(hidden)]
+    pub fn awaits_token(&self, error: &Error) -> bool {
+        self.transport.awaits_token(error)
+    }
+
     /// Like [`Client::session`], but retries for as long as the cluster is unavailable or has no
-    /// space for a session, and logs the start and the end of that.
+    /// space for a session, and logs the start and the end of that. Once the client has had a
+    /// session, this also waits for a new token in its [file](crate::ClientBuilder::token_file).
     ///
     /// # Errors
     /// Those that a retry cannot change, such as an invalid option or a wrong password.
@@ -85,6 +95,7 @@ impl Client {
             let (error, pause) = match self.session(options.clone()).await {
                 Err(error) if error.is_no_space() => (error, REJECTED_PAUSE),
                 Err(error) if error.is_retryable() => (error, PAUSE),
+                Err(error) if self.awaits_token(&error) => (error, TOKEN_PAUSE),
                 Err(error @ Error::SessionLost(_)) => (error, PAUSE),
                 Ok(session) if is_logged => {
                     tracing::warn!("the cluster is available, and the session is open");
@@ -254,7 +265,11 @@ impl Client {
                 ) => {
                     tracing::warn!(%error, "campaigning again in a new session");
                 }
-                Err(error) if error.is_upgrade_unfinished() || error.is_no_space() => {
+                Err(error)
+                    if error.is_upgrade_unfinished()
+                        || error.is_no_space()
+                        || self.awaits_token(&error) =>
+                {
                     tracing::warn!(%error, "campaigning again after a pause");
                     timeout(CLOSE_TIMEOUT, session.close()).await.ok();
                     sleep(REJECTED_PAUSE).await;

@@ -236,6 +236,7 @@ impl Session {
         state: SessionState,
         requests: Requests,
     ) -> Session {
+        client.transport.note_session();
         let core = Arc::new(Core {
             id: credentials.session_id,
             ttl,

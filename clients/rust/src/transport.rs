@@ -97,6 +97,8 @@ struct Servers {
     /// The same for a rejected token. It explains a lost session better than the later failure of
     /// a server that is down.
     login_over: Option<(Micros, String)>,
+    /// Whether a session has been opened, which shows that the login was set up correctly.
+    has_had_session: bool,
 }
 
 #[derive(Debug)]
@@ -266,6 +268,7 @@ impl Transport {
             searched: None,
             failure: None,
             login_over: None,
+            has_had_session: false,
         };
         servers.connect_new(&runtime);
         Transport {
@@ -611,6 +614,18 @@ impl Transport {
     pub(crate) fn login_rejection(&self) -> Option<String> {
         let (_, cause) = self.servers().login_over.clone()?;
         Some(cause)
+    }
+
+    pub(crate) fn note_session(&self) {
+        self.servers().has_had_session = true;
+    }
+
+    /// See [`Client::awaits_token`](crate::Client::awaits_token).
+    pub(crate) fn awaits_token(&self, error: &Error) -> bool {
+        let servers = self.servers();
+        let login = servers.security.login.as_ref();
+        let has_file = login.is_some_and(|it| it.has_token_file());
+        error.is_login_over() && has_file && servers.has_had_session
     }
 
     /// Updates the routes from the result of a call to `index`: a leader hint or a failure.

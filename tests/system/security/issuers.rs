@@ -2,6 +2,7 @@
 
 mod holders;
 mod keys;
+mod late_token;
 mod routes;
 mod settings;
 mod tokens;

@@ -119,7 +119,9 @@ pub(crate) async fn open_when_available(
     options: SessionOptions,
 ) -> Result<Session, Failure> {
     match client.session(options.clone()).await {
-        Err(error) if error.is_retryable() || error.is_no_space() => {
+        Err(error)
+            if error.is_retryable() || error.is_no_space() || client.awaits_token(&error) =>
+        {
             let cause = client.last_failure().unwrap_or_else(|| error.to_string());
             output::report_line(&format!("waiting for the cluster: {cause}"));
             Ok(client.session_when_available(options).await?)

@@ -99,6 +99,11 @@ impl Login {
         })
     }
 
+    /// Whether another program may replace the token.
+    pub(crate) fn has_token_file(&self) -> bool {
+        self.token_file.is_some()
+    }
+
     fn known(&self) -> Token {
         self.token.borrow().clone()
     }

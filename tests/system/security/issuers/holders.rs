@@ -55,7 +55,7 @@ impl Holder {
     }
 }
 
-async fn one_member(name: &str) -> (Cluster, Issuer) {
+pub(super) async fn one_member(name: &str) -> (Cluster, Issuer) {
     let directory = Directory::new(name);
     let issuer = Issuer::start(directory.path()).await;
     let setting = issuer.setting("k8s");

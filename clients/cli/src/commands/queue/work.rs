@@ -10,12 +10,14 @@ mod run;
 
 use std::{cell::Cell, future::IntoFuture as _, pin::Pin, rc::Rc, time::Duration};
 
-use conclave_client::{Claim, Error, QueueAdmin, QueueInfo, QueueSet, Session, SessionOptions};
+use conclave_client::{
+    Claim, Client, Error, QueueAdmin, QueueInfo, QueueSet, Session, SessionOptions,
+};
 use rustix::process::Signal;
 use tokio::{
     sync::watch,
     task::{JoinSet, LocalSet},
-    time::{Instant, interval, timeout},
+    time::{Instant, interval, sleep, timeout},
 };
 
 use self::{
@@ -41,6 +43,8 @@ const REAP_EVERY: Duration = Duration::from_millis(200);
 const LIMITED_WAIT: Duration = Duration::from_secs(1);
 /// How long concurrency stays reduced after resource exhaustion.
 const RECOVER_AFTER: Duration = Duration::from_secs(10);
+/// The pause between takes while the token is rejected.
+const TOKEN_PAUSE: Duration = Duration::from_secs(2);
 /// File descriptors needed per job, including its watchdog.
 const DESCRIPTORS_PER_JOB: u64 = 7;
 
@@ -81,7 +85,7 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
         } else {
             open(&client, options.clone()).await?
         };
-        let worker = serve(&args, client.queues(), session, &mut signals).await;
+        let worker = serve(&args, &client, session, &mut signals).await;
         let rejoins = args.rejoin && !worker.is_signalled;
         match worker.failure {
             Some(failure) if rejoins && matches!(failure.code, LOST | UNREACHABLE) => {
@@ -90,7 +94,7 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
             Some(failure) => return Err(failure),
             None if args.drain => {
                 let failures = worker.runner.failures.get();
-                drained(&worker.admin, worker.queues.names(), failures).await?;
+                drained(&client.queues(), worker.queues.names(), failures).await?;
                 return Ok(0);
             }
             None => return Ok(0),
@@ -101,7 +105,7 @@ pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> 
 /// Runs jobs in one session, and returns the worker once that is closed.
 async fn serve(
     args: &Rc<WorkArgs>,
-    admin: QueueAdmin,
+    client: &Client,
     session: Session,
     signals: &mut Signals,
 ) -> Worker {
@@ -112,7 +116,7 @@ async fn serve(
     }
     let mut worker = Worker {
         queues,
-        admin,
+        client: client.clone(),
         slots: args.jobs.into(),
         runner: Rc::new(Runner {
             args: Rc::clone(args),
@@ -130,7 +134,7 @@ async fn serve(
     };
     // Validate the queue name before any command runs.
     if let Some(next) = &args.then
-        && let Err(error) = worker.admin.queue(next).await
+        && let Err(error) = client.queues().queue(next).await
     {
         worker.fail(error.into());
     }
@@ -149,7 +153,7 @@ type Taking = Pin<Box<dyn Future<Output = Result<Vec<Claim>, Error>>>>;
 
 struct Worker {
     queues: QueueSet,
-    admin: QueueAdmin,
+    client: Client,
     runner: Rc<Runner>,
     signal_sender: watch::Sender<SignalState>,
     /// Maximum concurrent commands.
@@ -195,6 +199,10 @@ impl Worker {
                     match taken {
                         Ok(claims) if claims.is_empty() => return,
                         Ok(claims) => self.start(claims).await,
+                        Err(error) if self.runner.args.rejoin && self.client.awaits_token(&error) => {
+                            output::report_line(&format!("waiting for a new token: {error}"));
+                            taking = Some(self.take_after(TOKEN_PAUSE));
+                        }
                         Err(error) => self.fail(error.into()),
                     }
                 }
@@ -219,7 +227,7 @@ impl Worker {
             return take.into_future();
         }
         let queues = self.queues.clone();
-        let admin = self.admin.clone();
+        let admin = self.client.queues();
         Box::pin(async move {
             queues.withdrawn().await;
             let mut claims = take.clone().try_now().await?;
@@ -227,6 +235,14 @@ impl Worker {
                 claims = take.clone().wait(LIMITED_WAIT).await?;
             }
             Ok(claims)
+        })
+    }
+
+    fn take_after(&self, pause: Duration) -> Taking {
+        let take = self.take();
+        Box::pin(async move {
+            sleep(pause).await;
+            take.await
         })
     }
 

@@ -97,7 +97,7 @@ impl Member {
     /// Joins, and serves slots until the session is lost or the cluster refuses a request.
     pub(super) async fn serve(&mut self, count: u32, value: &Bytes) -> Error {
         while let Err(error) = self.join(count, value).await {
-            if !error.is_no_space() {
+            if !error.is_no_space() && !self.session.core().transport().awaits_token(&error) {
                 return error;
             }
             tracing::warn!(%error, slots = self.name, "joining again after a pause");
