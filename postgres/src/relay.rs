@@ -97,7 +97,7 @@ impl Relay {
             if !(self.keep_trying || state.has_started || error.is_outage()) {
                 return error;
             }
-            state.log(error.to_string());
+            state.log(&error);
             state.close_session().await;
             sleep(RETRY_PAUSE).await;
         }
@@ -205,11 +205,30 @@ impl State {
         }
     }
 
-    fn log(&mut self, error: String) {
-        if !matches!(&self.logged, Some((last, at)) if *last == error && at.elapsed() < LOG_INTERVAL)
+    fn log(&mut self, error: &Error) {
+        // Numbers differ between repetitions, as in "the token expired 3 s ago".
+        let kind = error.to_string().replace(char::is_numeric, "");
+        if !matches!(&self.logged, Some((last, at)) if *last == kind && at.elapsed() < LOG_INTERVAL)
         {
             tracing::warn!(%error, "not relaying; retrying");
-            self.logged = Some((error, Instant::now()));
+            self.logged = Some((kind, Instant::now()));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_not_logged_again_for_another_number() {
+        let mut state = State::default();
+        let mut log = |text: &str| {
+            state.log(&Error::Schema(text.to_owned()));
+            state.logged.clone()
+        };
+        let first = log("expired 9 s ago");
+        assert_eq!(log("expired 10 s ago"), first);
+        assert_ne!(log("missing"), first);
     }
 }

@@ -154,6 +154,15 @@ def test_a_relay_can_wait_for_its_schema(db: Database, relay: StartRelay) -> Non
     db.await_rows()
 
 
+def test_a_relay_can_wait_for_its_token(db: Database, relay: StartRelay, tmp_path: Path) -> None:
+    token = tmp_path / "token"
+    running = relay("--keep-trying", f"--auth-jwt-token-file={token}")
+    running.await_line("retrying", str(token))
+    token.write_text("unused")
+    db.enqueue("mail", "a")
+    db.await_rows()
+
+
 def test_wrong_flags(db: Database, tmp_path: Path) -> None:
     for flag, cause in {
         "--ttl=1s": "no database",

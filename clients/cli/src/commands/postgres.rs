@@ -9,8 +9,10 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
+use conclave_client::Client;
 use conclave_postgres::{Error, MIGRATIONS, Relay, UrlSource};
-use tokio::net::TcpListener;
+use conclave_server::server::is_missing;
+use tokio::{net::TcpListener, time::sleep};
 
 use crate::common::{
     connect::connect,
@@ -22,6 +24,7 @@ use crate::common::{
 };
 
 const URL_VARIABLE: &str = "CONCLAVE_POSTGRES_URL";
+const FILE_PAUSE: Duration = Duration::from_secs(1);
 
 const SCHEMA_HELP: &str = "\
 The SQL is one statement, which changes nothing if the schema is installed. A migration tool must not
@@ -112,9 +115,24 @@ fn with_plain_quotes(sql: &str) -> String {
 
 async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
     namespace::forbid("job queues are cluster-wide")?;
+    let url = url_source(&args)?;
+    tracing_subscriber::fmt()
+        .with_writer(io::stderr)
+        .with_ansi(io::stderr().is_terminal())
+        .with_target(false)
+        .init();
+    let mut signals = Signals::new()?;
+    let client = if args.keep_trying {
+        tokio::select! {
+            client = connect_once_files_exist(global) => client?,
+            _ = signals.end() => return Ok(()),
+        }
+    } else {
+        connect(global)?
+    };
     let relay = Relay {
-        url: url_source(&args)?,
-        client: connect(global)?,
+        url,
+        client,
         poll: args.poll,
         ttl: args.ttl,
         keep_trying: args.keep_trying,
@@ -125,12 +143,6 @@ async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
             None => None,
         },
     };
-    tracing_subscriber::fmt()
-        .with_writer(io::stderr)
-        .with_ansi(io::stderr().is_terminal())
-        .with_target(false)
-        .init();
-    let mut signals = Signals::new()?;
     let lifetime = args
         .connection_lifetime
         .unwrap_or(Relay::CONNECTION_LIFETIME);
@@ -140,6 +152,23 @@ async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
         Error::Url(_) => Failure::new(USAGE, error.to_string()),
         _ => Failure::new(GENERAL, error.to_string()),
     })
+}
+
+/// Waits for the token and the certificates, which another program may write after this one's start.
+async fn connect_once_files_exist(global: &Global) -> Result<Client, Failure> {
+    let mut is_logged = false;
+    loop {
+        let files = global.access.files().into_iter();
+        let mut paths = files.filter_map(|(_, file)| file.filter(|it| !it.is_empty()));
+        let lacks_file = paths.any(|path| is_missing(path.as_ref()));
+        match connect(global) {
+            Err(_) if lacks_file && is_logged => {}
+            Err(error) if lacks_file => tracing::warn!(%error, "not relaying; retrying"),
+            connected => return connected,
+        }
+        is_logged = true;
+        sleep(FILE_PAUSE).await;
+    }
 }
 
 fn url_source(args: &RelayArgs) -> Result<UrlSource, Failure> {

@@ -95,3 +95,15 @@ pub(crate) struct Access {
     #[arg(long, global = true, env = "CONCLAVE_AUTH_JWT_TOKEN_FILE", value_name = "FILE", value_parser = OsStringValueParser::new(), hide_short_help = true, hide_env_values = true)]
     pub(crate) auth_jwt_token_file: Option<OsString>,
 }
+
+impl Access {
+    /// The flags that name a file, with their values.
+    pub(crate) fn files(&self) -> [(&'static str, Option<&OsString>); 4] {
+        [
+            ("cacert", self.cacert.as_ref()),
+            ("cert", self.client_cert.as_ref()),
+            ("key", self.client_key.as_ref()),
+            ("auth-jwt-token-file", self.auth_jwt_token_file.as_ref()),
+        ]
+    }
+}

@@ -68,13 +68,8 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
 
 /// Checks the files with which [`join`] calls the cluster.
 pub(super) fn check_client_files(global: &Global, retry: Retry) -> Result<(), Failure> {
-    retry.check_file("cacert", global.access.cacert.as_ref())?;
-    retry.check_file("cert", global.access.client_cert.as_ref())?;
-    retry.check_file("key", global.access.client_key.as_ref())?;
-    retry.check_file(
-        "auth-jwt-token-file",
-        global.access.auth_jwt_token_file.as_ref(),
-    )
+    let mut files = global.access.files().into_iter();
+    files.try_for_each(|(flag, file)| retry.check_file(flag, file))
 }
 
 /// Undoes [`join`] for a member that could not start.
