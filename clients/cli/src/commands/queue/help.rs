@@ -4,7 +4,8 @@ pub(super) const LIST: &str = "\
 The last column shows a queue's problems:
   paused         no jobs are delivered until `conclave queue resume`
   full           the queue accepts no more jobs
-  no workers     jobs are ready, but no worker is taking them
+  no workers     jobs are ready, but no worker is taking them; those that also serve other queues
+                 may all be busy there
   concurrency limit, rate limit
                  jobs are ready, but held back by a limit of the queue or the rates of their groups
   groups wait    workers are idle because all jobs are blocked in their groups
