@@ -27,12 +27,30 @@ use crate::{
 
 /// The pause between attempts to open a session, each of which retries for five seconds.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The pause between requests that are rejected for now, such as for a lack of space.
+/// The pause between requests that a member is too old for, or that the cluster has no space for.
 pub(crate) const REJECTED_PAUSE: Duration = Duration::from_secs(5);
-/// The pause between attempts to open a session while the token is rejected, which fail at once.
-const TOKEN_PAUSE: Duration = Duration::from_secs(1);
+/// The pause between calls while the token is rejected, which fail at once.
+pub(crate) const TOKEN_PAUSE: Duration = Duration::from_secs(1);
 /// How long a loop that has ended waits for its session to close. It expires otherwise.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Why no session can be opened for now.
+#[derive(Clone, Copy, PartialEq)]
+enum Cause {
+    Outage,
+    NoSpace,
+    Token,
+}
+
+impl Cause {
+    fn pause(self) -> Duration {
+        match self {
+            Cause::Outage => PAUSE,
+            Cause::NoSpace => REJECTED_PAUSE,
+            Cause::Token => TOKEN_PAUSE,
+        }
+    }
+}
 
 /// The message for a call that has reached its limit, with the last failure since it began.
 pub(crate) fn describe_timeout(transport: &Transport, began: Micros, limit: Duration) -> String {
@@ -90,23 +108,35 @@ impl Client {
     /// # Errors
     /// Those that a retry cannot change, such as an invalid option or a wrong password.
     pub async fn session_when_available(&self, options: SessionOptions) -> Result<Session, Error> {
-        let mut is_logged = false;
+        let report = |error: &Error| tracing::warn!(%error, "failed to open a session; retrying");
+        self.session_reporting(options, report).await
+    }
+
+    /// Like [`Client::session_when_available`], but passes its first error to `report`, and each
+    /// one that has another kind of cause than the one before.
+    #[doc(hidden)]
+    pub async fn session_reporting(
+        &self,
+        options: SessionOptions,
+        report: impl Fn(&Error),
+    ) -> Result<Session, Error> {
+        let mut reported = None;
         loop {
-            let (error, pause) = match self.session(options.clone()).await {
-                Err(error) if error.is_no_space() => (error, REJECTED_PAUSE),
-                Err(error) if error.is_retryable() => (error, PAUSE),
-                Err(error) if self.awaits_token(&error) => (error, TOKEN_PAUSE),
-                Err(error @ Error::SessionLost(_)) => (error, PAUSE),
-                Ok(session) if is_logged => {
+            let (error, cause) = match self.session(options.clone()).await {
+                Err(error) if error.is_no_space() => (error, Cause::NoSpace),
+                Err(error) if error.is_retryable() => (error, Cause::Outage),
+                Err(error @ Error::SessionLost(_)) => (error, Cause::Outage),
+                Err(error) if self.awaits_token(&error) => (error, Cause::Token),
+                Ok(session) if reported.is_some() => {
                     tracing::warn!("the cluster is available, and the session is open");
                     return Ok(session);
                 }
                 opened => return opened,
             };
-            if !mem::replace(&mut is_logged, true) {
-                tracing::warn!(%error, "failed to open a session; retrying");
+            if reported.replace(cause) != Some(cause) {
+                report(&error);
             }
-            sleep(pause).await;
+            sleep(cause.pause()).await;
         }
     }
 
@@ -265,11 +295,7 @@ impl Client {
                 ) => {
                     tracing::warn!(%error, "campaigning again in a new session");
                 }
-                Err(error)
-                    if error.is_upgrade_unfinished()
-                        || error.is_no_space()
-                        || self.awaits_token(&error) =>
-                {
+                Err(error) if error.is_upgrade_unfinished() || error.is_no_space() => {
                     tracing::warn!(%error, "campaigning again after a pause");
                     timeout(CLOSE_TIMEOUT, session.close()).await.ok();
                     sleep(REJECTED_PAUSE).await;

@@ -14,7 +14,7 @@ use crate::{
         suspension::suspend,
     },
     common::{
-        connect::{connect, open_when_available, open_within},
+        connect::{connect, despite_late_token, open_when_available, open_within},
         failure::{Failure, HELD, LOST, UNREACHABLE},
         global::Global,
         output,
@@ -26,7 +26,7 @@ use crate::{
 
 /// Timeout for releasing the lock and closing the session; after it, they expire with the TTL.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause between requests that are rejected for now; see [`Ended::Rejected`].
+/// The pause between requests that a member is too old for, or that the cluster has no space for.
 const REJECTED_PAUSE: Duration = Duration::from_secs(5);
 
 /// What to hold, and the command to run meanwhile.
@@ -50,7 +50,7 @@ enum Ended {
     Lost(Result<u8, Failure>),
     /// The leader was asked to step down, and did.
     SteppedDown,
-    /// The request cannot succeed until a member is upgraded, space is freed, or the token replaced.
+    /// The request cannot succeed until a member is upgraded, or space is freed.
     Rejected(Failure),
 }
 
@@ -71,8 +71,9 @@ where
             opened = open_for(&client, what) => opened?,
             signal = signals.end() => return Ok(signal_code(signal.as_raw())),
         };
+        let requested = despite_late_token(&client, what.rejoins, || request(&session));
         let acquired = tokio::select! {
-            acquired = acquire(&client, what, session.id(), request(&session)) => acquired,
+            acquired = acquire(&client, what, session.id(), requested) => acquired,
             signal = signals.end() => Err(Ended::Finally(Ok(signal_code(signal.as_raw())))),
         };
         let ended = match acquired {
@@ -135,7 +136,6 @@ async fn acquire(
         Error::Server { reason, .. } if matches!(&*reason, "UPGRADE_UNFINISHED" | "NO_SPACE") => {
             Ended::Rejected(failure)
         }
-        error if client.awaits_token(&error) => Ended::Rejected(failure),
         _ => Ended::Finally(Err(failure)),
     })
 }

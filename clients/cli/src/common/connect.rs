@@ -7,11 +7,13 @@ use crate::common::{
     password::password,
 };
 use conclave_client::{Client, ClientBuilder, Error, Session, SessionOptions};
-use std::{ffi::OsString, sync::OnceLock, time::Duration};
-use tokio::runtime::Handle;
+use std::{ffi::OsString, mem, sync::OnceLock, time::Duration};
+use tokio::{runtime::Handle, time::sleep};
 
 /// The least time for opening a session: enough to pass over one hung server.
 const OPEN_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// The pause between calls while the token is rejected, which fail at once.
+const TOKEN_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) fn endpoints(global: &Global) -> Result<Vec<String>, Failure> {
     // An empty environment variable counts as unset.
@@ -118,14 +120,29 @@ pub(crate) async fn open_when_available(
     client: &Client,
     options: SessionOptions,
 ) -> Result<Session, Failure> {
-    match client.session(options.clone()).await {
-        Err(error)
-            if error.is_retryable() || error.is_no_space() || client.awaits_token(&error) =>
-        {
-            let cause = client.last_failure().unwrap_or_else(|| error.to_string());
-            output::report_line(&format!("waiting for the cluster: {cause}"));
-            Ok(client.session_when_available(options).await?)
+    let report = |error: &Error| {
+        let cause = client.last_failure().unwrap_or_else(|| error.to_string());
+        output::report_line(&format!("waiting for the cluster: {cause}"));
+    };
+    Ok(client.session_reporting(options, report).await?)
+}
+
+/// Makes a call. If `rejoins`, it is repeated while the file's token is rejected, which is reported.
+pub(crate) async fn despite_late_token<T, F: IntoFuture<Output = Result<T, Error>>>(
+    client: &Client,
+    rejoins: bool,
+    call: impl Fn() -> F,
+) -> Result<T, Error> {
+    let mut is_reported = false;
+    loop {
+        match call().await {
+            Err(error) if rejoins && client.awaits_token(&error) => {
+                if !mem::replace(&mut is_reported, true) {
+                    output::report_line(&format!("waiting until the login is accepted: {error}"));
+                }
+                sleep(TOKEN_PAUSE).await;
+            }
+            result => return result,
         }
-        opened => Ok(opened?),
     }
 }

@@ -14,11 +14,15 @@ use std::{
 use bytes::Bytes;
 use conclave_proto::v1::ProclaimRequest;
 use futures_util::FutureExt as _;
-use tokio::sync::{Mutex, watch};
+use tokio::{
+    sync::{Mutex, watch},
+    time::sleep,
+};
 
 use crate::{
     clock,
     error::{Error, joined},
+    outage::TOKEN_PAUSE,
     primitives::{
         contention::{CampaignOptions, Claim, Contended, Held, contend},
         lock::LockRequest,
@@ -351,7 +355,15 @@ where
     F: Future<Output = T>,
 {
     loop {
-        let leadership = Arc::new(campaign.clone().await?);
+        let leadership = match campaign.clone().await {
+            // A new session would have to wait behind this one, which cannot be closed now.
+            Err(error) if campaign.session.core().transport().awaits_token(&error) => {
+                tracing::warn!(%error, "campaigning again after a pause");
+                sleep(TOKEN_PAUSE).await;
+                continue;
+            }
+            elected => Arc::new(elected?),
+        };
         // The function may panic before it returns its future.
         let call = &mut active;
         let shared = Arc::clone(&leadership);

@@ -1,101 +1,176 @@
 //! Workers and leader loops outlast a token file that is replaced after its token has expired.
 
-use std::{convert::Infallible, fs, future::pending, time::Duration};
+use std::{convert::Infallible, fs, future::pending, path::PathBuf, time::Duration};
 
-use conclave_client::{Client, Session, SessionOptions};
-use conclave_harness::Cluster;
+use conclave_client::{Client, Session, SessionOptions, Slot};
+use conclave_harness::{Cluster, Process, reported};
 use conclave_testkit::{eventually, soon};
 use rustix::process::Signal;
 use serde_json::json;
-use tokio::task::JoinSet;
+use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{holders::one_member, root};
-use crate::support::issuer::in_seconds;
+use crate::support::issuer::{Issuer, in_seconds};
 
-/// Starts a worker, a leader and an owner of slots, which end only if they fail.
-fn start_loops(client: &Client) -> JoinSet<()> {
-    let options = || SessionOptions {
-        ttl: Duration::from_secs(2),
+/// A cluster, and a file whose token expires soon.
+struct Setup {
+    cluster: Cluster,
+    issuer: Issuer,
+    file: PathBuf,
+}
+
+impl Setup {
+    async fn new(name: &str) -> Setup {
+        let (cluster, issuer) = one_member(name).await;
+        let file = cluster.directory().join("token");
+        let expiry = json!({ "exp": in_seconds(6) });
+        fs::write(&file, issuer.token_with("web", &expiry)).unwrap();
+        Setup {
+            cluster,
+            issuer,
+            file,
+        }
+    }
+
+    fn client(&self) -> Client {
+        let builder = Client::builder(self.cluster.endpoints()).token_file(&self.file);
+        builder.unwrap().connect().unwrap()
+    }
+
+    fn begin(&self, line: &str) -> Process {
+        let login = format!("--auth-jwt-token-file={}", self.file.display());
+        self.cluster
+            .begin([&*login].into_iter().chain(line.split(' ')))
+    }
+
+    fn replace_token(&self) {
+        fs::write(&self.file, self.issuer.token("web")).unwrap();
+    }
+}
+
+fn with_ttl(seconds: u64) -> SessionOptions {
+    SessionOptions {
+        ttl: Duration::from_secs(seconds),
         ..SessionOptions::default()
+    }
+}
+
+/// Campaigns for `rust`, and then leads for ever.
+async fn lead(client: Client, options: SessionOptions, elected: mpsc::UnboundedSender<()>) {
+    let campaign = |session: &Session| session.campaign("rust");
+    let active = |_| {
+        elected.send(()).unwrap();
+        pending()
     };
-    let mut loops = JoinSet::new();
-    let worker = client.worker("rust", options());
-    loops.spawn(async { worker.run(async |_| Ok::<_, Infallible>(())).await.unwrap() });
-    let slots = client.slots("slots", 1).session_options(options());
-    let serve = |_| pending::<Result<(), Infallible>>();
-    loops.spawn(async move { slots.serve("a", serve).await.unwrap() });
-    for election in ["rust", "held"] {
-        let client = client.clone();
-        let campaign = move |session: &Session| session.campaign(election);
-        loops.spawn(async move {
-            client
-                .lead(options(), campaign, |_| pending())
-                .await
-                .unwrap()
-        });
-    }
-    loops
+    client.lead(options, campaign, active).await.unwrap()
 }
 
-/// Waits until all loops are at work.
-async fn all_run(root: &Client) {
-    for queue in ["rust", "cli"] {
-        root.queue(queue).put("job").await.unwrap();
-        eventually(queue, async || {
-            let info = root.queues().queue(queue).await.unwrap();
-            let info = info.unwrap_or_default();
-            (info.ready + info.claimed == 0).then_some(())
-        })
-        .await;
-    }
-    for election in ["rust", "cli", "slots/0"] {
-        eventually(election, async || root.leader(election).await.unwrap()).await;
-    }
-}
-
-fn with_token_file(cluster: &Cluster) -> Client {
-    let builder = Client::builder(cluster.endpoints());
-    let builder = builder.token_file(cluster.directory().join("token"));
-    builder.unwrap().connect().unwrap()
+async fn runs_a_job(root: &Client, queue: &str) {
+    root.queue(queue).put("job").await.unwrap();
+    eventually(queue, async || {
+        let info = root.queues().queue(queue).await.unwrap();
+        let info = info.unwrap_or_default();
+        (info.ready + info.claimed == 0).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
 #[ignore = ".ci/run failovers"]
-async fn loops_wait_for_a_late_token_unless_none_has_worked() {
-    let (cluster, issuer) = one_member("issuers-late-token").await;
-    let root = root(&cluster);
-    // The candidates for this one are waiting when their token expires.
-    let session = root.session(SessionOptions::default()).await.unwrap();
-    let _held = session.campaign("held").await.unwrap();
-    let file = cluster.directory().join("token");
-    let expiry = json!({ "exp": in_seconds(6) });
-    fs::write(&file, issuer.token_with("web", &expiry)).unwrap();
-    let login = format!("--auth-jwt-token-file={}", file.display());
-    let begin = |line: &str| cluster.begin(line.replace("LOGIN", &login).split(' '));
-    let mut loops = start_loops(&with_token_file(&cluster));
+async fn loops_continue_in_new_sessions_unless_no_token_has_worked() {
+    let mut setup = Setup::new("issuers-very-late").await;
+    let (root, client) = (root(&setup.cluster), setup.client());
+    let mut loops = JoinSet::new();
+    let worker = client.worker("rust", with_ttl(2));
+    loops.spawn(async { worker.run(async |_| Ok::<_, Infallible>(())).await.unwrap() });
+    let slots = client.slots("slots", 1).session_options(with_ttl(2));
+    let serve = |_| pending::<Result<(), Infallible>>();
+    loops.spawn(async move { slots.serve("a", serve).await.unwrap() });
+    let (elected, _elections) = mpsc::unbounded_channel();
+    loops.spawn(lead(client, with_ttl(2), elected));
     let commands = [
-        begin("queue work cli --rejoin --ttl=2s LOGIN -- true"),
-        begin("elect cli a --rejoin --ttl=2s LOGIN"),
-        begin("elect held a --rejoin --ttl=2s LOGIN"),
+        setup.begin("queue work cli --rejoin --ttl=2s -- true"),
+        setup.begin("elect cli a --rejoin --ttl=2s"),
     ];
-    all_run(&root).await;
-    eventually("the end of all their sessions", async || {
-        let sessions = root.sessions().await.unwrap();
+    let all_run = async || {
+        runs_a_job(&root, "rust").await;
+        runs_a_job(&root, "cli").await;
+        for election in ["rust", "cli", "slots/0"] {
+            eventually(election, async || root.leader(election).await.unwrap()).await;
+        }
+    };
+    all_run().await;
+
+    // The cause changes from the outage to the token, which must be reported too.
+    setup.cluster.kill(0);
+    for command in &commands {
+        reported(command, "waiting for the cluster").await;
+    }
+    setup.cluster.spawn(0);
+    for command in &commands {
+        reported(command, "the token expired").await;
+    }
+    eventually("the end of their sessions", async || {
+        let sessions = root.sessions().await.ok()?;
         sessions.iter().all(|it| it.ttl_ms > 2_000).then_some(())
     })
     .await;
-
-    let too_late = with_token_file(&cluster);
-    let opening = too_late.session_when_available(SessionOptions::default());
+    let too_late = setup.client();
+    let opening = too_late.session_when_available(with_ttl(2));
     assert!(soon(opening).await.unwrap_err().is_login_rejection());
-    assert_eq!(begin("elect cli b --rejoin LOGIN").ended().await.code, 1);
+    assert_eq!(setup.begin("elect cli b --rejoin").ended().await.code, 1);
 
-    fs::write(&file, issuer.token("web")).unwrap();
-    all_run(&root).await;
+    setup.replace_token();
+    all_run().await;
     assert!(loops.try_join_next().is_none(), "a loop has ended");
     for command in commands {
         command.signal(Signal::TERM);
         let ended = command.ended().await;
-        assert!(matches!(ended.code, 0 | 143), "{ended:?}");
+        assert_eq!(ended.code, 0, "{ended:?}");
     }
+}
+
+/// The sessions outlast the test, so one that a loop abandoned would stay ahead of it in line.
+#[tokio::test]
+#[ignore = ".ci/run failovers"]
+async fn loops_continue_in_a_session_that_outlasts_the_token() {
+    let setup = Setup::new("issuers-late").await;
+    let (root, client) = (root(&setup.cluster), setup.client());
+    let first = root.session(with_ttl(300)).await.unwrap();
+    let _held = (first.campaign("rust").await, first.campaign("cli").await);
+    let mut loops = JoinSet::new();
+    let worker = client.worker("rust", with_ttl(300));
+    loops.spawn(async { worker.run(async |_| Ok::<_, Infallible>(())).await.unwrap() });
+    // The slot's work ends, and so resigns, once the token has expired.
+    let slots = client.slots("slots", 1).session_options(with_ttl(300));
+    let (started, mut starts) = mpsc::unbounded_channel();
+    let prober = setup.client();
+    let serve = move |_: Slot| {
+        started.send(()).unwrap();
+        let prober = prober.clone();
+        async move {
+            eventually("a rejection", async || prober.leader("a").await.err()).await;
+            Ok::<_, Infallible>(())
+        }
+    };
+    loops.spawn(async move { slots.serve("a", serve).await.unwrap() });
+    let (elected, mut elections) = mpsc::unbounded_channel();
+    loops.spawn(lead(client, with_ttl(300), elected));
+    let worker = setup.begin("queue work cli --rejoin --ttl=5m -- true");
+    let standby = setup.begin("elect cli a --rejoin --ttl=5m -- echo leading");
+    soon(starts.recv()).await.unwrap();
+    for command in [&worker, &standby] {
+        reported(command, "the token expired").await;
+    }
+    // A slot is resigned a second after its work has ended.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+
+    setup.replace_token();
+    first.close().await.unwrap();
+    soon(elections.recv()).await.unwrap();
+    standby.printed("leading").await;
+    soon(starts.recv()).await.unwrap();
+    runs_a_job(&root, "rust").await;
+    runs_a_job(&root, "cli").await;
+    assert!(loops.try_join_next().is_none(), "a loop has ended");
 }

@@ -8,7 +8,7 @@ mod orphans;
 mod pipes;
 mod run;
 
-use std::{cell::Cell, future::IntoFuture as _, pin::Pin, rc::Rc, time::Duration};
+use std::{cell::Cell, pin::Pin, rc::Rc, time::Duration};
 
 use conclave_client::{
     Claim, Client, Error, QueueAdmin, QueueInfo, QueueSet, Session, SessionOptions,
@@ -17,7 +17,7 @@ use rustix::process::Signal;
 use tokio::{
     sync::watch,
     task::{JoinSet, LocalSet},
-    time::{Instant, interval, sleep, timeout},
+    time::{Instant, interval, timeout},
 };
 
 use self::{
@@ -28,7 +28,7 @@ use super::{args::WorkArgs, render};
 use crate::{
     child::watchdog::Watchdog,
     common::{
-        connect::{connect, open, open_when_available},
+        connect::{connect, despite_late_token, open, open_when_available},
         failure::{Failure, GENERAL, LOST, UNREACHABLE},
         global::Global,
         output,
@@ -43,8 +43,6 @@ const REAP_EVERY: Duration = Duration::from_millis(200);
 const LIMITED_WAIT: Duration = Duration::from_secs(1);
 /// How long concurrency stays reduced after resource exhaustion.
 const RECOVER_AFTER: Duration = Duration::from_secs(10);
-/// The pause between takes while the token is rejected.
-const TOKEN_PAUSE: Duration = Duration::from_secs(2);
 /// File descriptors needed per job, including its watchdog.
 const DESCRIPTORS_PER_JOB: u64 = 7;
 
@@ -135,6 +133,7 @@ async fn serve(
     // Validate the queue name before any command runs.
     if let Some(next) = &args.then
         && let Err(error) = client.queues().queue(next).await
+        && !client.awaits_token(&error)
     {
         worker.fail(error.into());
     }
@@ -199,10 +198,6 @@ impl Worker {
                     match taken {
                         Ok(claims) if claims.is_empty() => return,
                         Ok(claims) => self.start(claims).await,
-                        Err(error) if self.runner.args.rejoin && self.client.awaits_token(&error) => {
-                            output::report_line(&format!("waiting for a new token: {error}"));
-                            taking = Some(self.take_after(TOKEN_PAUSE));
-                        }
                         Err(error) => self.fail(error.into()),
                     }
                 }
@@ -224,7 +219,10 @@ impl Worker {
         let take = self.queues.take().max(free);
         // Running jobs may still enqueue more.
         if !self.runner.args.drain || !self.running.is_empty() {
-            return take.into_future();
+            let (client, rejoins) = (self.client.clone(), self.runner.args.rejoin);
+            return Box::pin(
+                async move { despite_late_token(&client, rejoins, || take.clone()).await },
+            );
         }
         let queues = self.queues.clone();
         let admin = self.client.queues();
@@ -235,14 +233,6 @@ impl Worker {
                 claims = take.clone().wait(LIMITED_WAIT).await?;
             }
             Ok(claims)
-        })
-    }
-
-    fn take_after(&self, pause: Duration) -> Taking {
-        let take = self.take();
-        Box::pin(async move {
-            sleep(pause).await;
-            take.await
         })
     }
 

@@ -115,6 +115,8 @@ impl Member {
                     Ok(Ok(()) | Err(Error::NotHolder { .. })) | Err(_) => {}
                     // The slot may be from an earlier session.
                     Ok(Err(Error::SessionLost(_))) => {}
+                    // The resignation continues in the background.
+                    Ok(Err(error)) if error.is_login_rejection() => {}
                     // Nobody would serve this slot for as long as the session lives.
                     Ok(Err(error)) => return error,
                 },
