@@ -98,7 +98,10 @@ impl Relay {
                 return error;
             }
             state.log(&error);
-            state.close_session().await;
+            // A close would be rejected too, and leave the lock behind. The next session replaces this one.
+            if !matches!(&error, Error::Conclave(error) if self.client.is_late_token(error)) {
+                state.close_session().await;
+            }
             sleep(RETRY_PAUSE).await;
         }
     }

@@ -97,8 +97,8 @@ impl Client {
     /// Whether this error rejects the token in a file that has worked before. The program that
     /// writes the file may merely be late, so workers and leader loops treat that like an outage.
     #[doc(hidden)]
-    pub fn awaits_token(&self, error: &Error) -> bool {
-        self.transport.awaits_token(error)
+    pub fn is_late_token(&self, error: &Error) -> bool {
+        self.transport.is_late_token(error)
     }
 
     /// Like [`Client::session`], but retries for as long as the cluster is unavailable or has no
@@ -126,7 +126,7 @@ impl Client {
                 Err(error) if error.is_no_space() => (error, Cause::NoSpace),
                 Err(error) if error.is_retryable() => (error, Cause::Outage),
                 Err(error @ Error::SessionLost(_)) => (error, Cause::Outage),
-                Err(error) if self.awaits_token(&error) => (error, Cause::Token),
+                Err(error) if self.is_late_token(&error) => (error, Cause::Token),
                 Ok(session) if reported.is_some() => {
                     tracing::warn!("the cluster is available, and the session is open");
                     return Ok(session);

@@ -620,8 +620,8 @@ impl Transport {
         self.servers().has_had_session = true;
     }
 
-    /// See [`Client::awaits_token`](crate::Client::awaits_token).
-    pub(crate) fn awaits_token(&self, error: &Error) -> bool {
+    /// See [`Client::is_late_token`](crate::Client::is_late_token).
+    pub(crate) fn is_late_token(&self, error: &Error) -> bool {
         let servers = self.servers();
         let login = servers.security.login.as_ref();
         let has_file = login.is_some_and(|it| it.has_token_file());

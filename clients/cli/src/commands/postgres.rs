@@ -9,7 +9,6 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use conclave_client::Client;
 use conclave_postgres::{Error, MIGRATIONS, Relay, UrlSource};
 use conclave_server::server::is_missing;
 use tokio::{net::TcpListener, time::sleep};
@@ -121,14 +120,18 @@ async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
         .with_ansi(io::stderr().is_terminal())
         .with_target(false)
         .init();
+    // This may read a password, which a signal must be able to interrupt.
+    let connected = connect(global);
     let mut signals = Signals::new()?;
-    let client = if args.keep_trying {
-        tokio::select! {
-            client = connect_once_files_exist(global) => client?,
-            _ = signals.end() => return Ok(()),
+    let client = match connected {
+        Err(error) if args.keep_trying && lacks_file(global) => {
+            tracing::warn!(%error, "not relaying; retrying");
+            tokio::select! {
+                () = await_files(global) => connect(global)?,
+                _ = signals.end() => return Ok(()),
+            }
         }
-    } else {
-        connect(global)?
+        connected => connected?,
     };
     let relay = Relay {
         url,
@@ -155,20 +158,16 @@ async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
 }
 
 /// Waits for the token and the certificates, which another program may write after this one's start.
-async fn connect_once_files_exist(global: &Global) -> Result<Client, Failure> {
-    let mut is_logged = false;
-    loop {
-        let files = global.access.files().into_iter();
-        let mut paths = files.filter_map(|(_, file)| file.filter(|it| !it.is_empty()));
-        let lacks_file = paths.any(|path| is_missing(path.as_ref()));
-        match connect(global) {
-            Err(_) if lacks_file && is_logged => {}
-            Err(error) if lacks_file => tracing::warn!(%error, "not relaying; retrying"),
-            connected => return connected,
-        }
-        is_logged = true;
+async fn await_files(global: &Global) {
+    while lacks_file(global) {
         sleep(FILE_PAUSE).await;
     }
+}
+
+fn lacks_file(global: &Global) -> bool {
+    let files = global.access.files().into_iter();
+    let mut paths = files.filter_map(|(_, file)| file.filter(|it| !it.is_empty()));
+    paths.any(|path| is_missing(path.as_ref()))
 }
 
 fn url_source(args: &RelayArgs) -> Result<UrlSource, Failure> {

@@ -136,7 +136,7 @@ pub(crate) async fn despite_late_token<T, F: IntoFuture<Output = Result<T, Error
     let mut is_reported = false;
     loop {
         match call().await {
-            Err(error) if rejoins && client.awaits_token(&error) => {
+            Err(error) if rejoins && client.is_late_token(&error) => {
                 if !mem::replace(&mut is_reported, true) {
                     output::report_line(&format!("waiting until the login is accepted: {error}"));
                 }

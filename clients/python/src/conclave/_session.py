@@ -305,7 +305,7 @@ class Session:
                     path, body, waits=waits, retry_timeout=math.inf, request=request
                 )
             except Error as error:
-                is_late = path in URGENT and self._transport.awaits_token(error)
+                is_late = path in URGENT and self._transport.is_late_token(error)
                 is_report = path == "/v1/queue/complete" and isinstance(error, Unauthenticated)
                 if not (is_late or is_report):
                     raise

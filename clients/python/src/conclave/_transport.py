@@ -137,7 +137,7 @@ class Transport:
         message = f"the deadline passed: {self.cause}"
         raise DeadlineExceeded(message, "DEADLINE_EXCEEDED", may_have_applied)
 
-    def awaits_token(self, error: Error) -> bool:
+    def is_late_token(self, error: Error) -> bool:
         """Whether a rejection may only mean that a token file that has worked is replaced late."""
         has_worked = any(it.has_served for it in self._endpoints)
         return isinstance(error, Unauthenticated) and bool(self.settings.token_file) and has_worked
@@ -247,7 +247,7 @@ class Transport:
                 pass
             except Error as error:
                 give_up_at = min(give_up_at, now() + self.settings.timeout)
-                if not self.awaits_token(error) or now() >= give_up_at:
+                if not self.is_late_token(error) or now() >= give_up_at:
                     raise
             if now() >= warn_at and not any(it.has_served for it in self._endpoints):
                 log.warning("failed to open a stream; retrying: %s", self.cause)

@@ -357,7 +357,7 @@ where
     loop {
         let leadership = match campaign.clone().await {
             // A new session would have to wait behind this one, which cannot be closed now.
-            Err(error) if campaign.session.core().transport().awaits_token(&error) => {
+            Err(error) if campaign.session.core().transport().is_late_token(&error) => {
                 tracing::warn!(%error, "campaigning again after a pause");
                 sleep(TOKEN_PAUSE).await;
                 continue;

@@ -462,7 +462,7 @@ fn is_transient(error: &Error, queues: &QueueSet) -> bool {
     match error {
         // A worker for several queues could otherwise be idle for as long as an upgrade is put off.
         error if error.is_upgrade_unfinished() => queues.names().len() == 1,
-        error if queues.source.transport().awaits_token(error) => true,
+        error if queues.source.transport().is_late_token(error) => true,
         Error::Server { reason, .. } => TRANSIENT_REASONS.contains(&&reason[..]),
         error => error.is_retryable() || matches!(error, Error::Cancelled),
     }

@@ -133,7 +133,7 @@ async fn serve(
     // Validate the queue name before any command runs.
     if let Some(next) = &args.then
         && let Err(error) = client.queues().queue(next).await
-        && !client.awaits_token(&error)
+        && !client.is_late_token(&error)
     {
         worker.fail(error.into());
     }

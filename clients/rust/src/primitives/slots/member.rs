@@ -97,7 +97,7 @@ impl Member {
     /// Joins, and serves slots until the session is lost or the cluster refuses a request.
     pub(super) async fn serve(&mut self, count: u32, value: &Bytes) -> Error {
         while let Err(error) = self.join(count, value).await {
-            if !error.is_no_space() && !self.session.core().transport().awaits_token(&error) {
+            if !error.is_no_space() && !self.is_late_token(&error) {
                 return error;
             }
             tracing::warn!(%error, slots = self.name, "joining again after a pause");
@@ -116,12 +116,16 @@ impl Member {
                     // The slot may be from an earlier session.
                     Ok(Err(Error::SessionLost(_))) => {}
                     // The resignation continues in the background.
-                    Ok(Err(error)) if error.is_login_rejection() => {}
+                    Ok(Err(error)) if self.is_late_token(&error) => {}
                     // Nobody would serve this slot for as long as the session lives.
                     Ok(Err(error)) => return error,
                 },
             }
         }
+    }
+
+    fn is_late_token(&self, error: &Error) -> bool {
+        self.session.core().transport().is_late_token(error)
     }
 
     async fn join(&self, count: u32, value: &Bytes) -> Result<(), Error> {
