@@ -98,10 +98,7 @@ impl Relay {
                 return error;
             }
             state.log(&error);
-            // A close would be rejected too, and leave the lock behind. The next session replaces this one.
-            if !matches!(&error, Error::Conclave(error) if self.client.is_late_token(error)) {
-                state.close_session().await;
-            }
+            state.close_session().await;
             sleep(RETRY_PAUSE).await;
         }
     }

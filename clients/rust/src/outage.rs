@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use conclave_proto::v1::CloseSessionRequest;
 use futures_util::FutureExt as _;
 use tokio::{
     sync::watch,
@@ -22,7 +23,7 @@ use crate::{
     queue::work::Worker,
     session::{Session, SessionOptions},
     session_state::Micros,
-    transport::Transport,
+    transport::{CALL_TIMEOUT, Transport},
 };
 
 /// The pause between attempts to open a session, each of which retries for five seconds.
@@ -57,6 +58,25 @@ pub(crate) fn describe_timeout(transport: &Transport, began: Micros, limit: Dura
     let cause = transport.failure_since(began);
     let cause = cause.unwrap_or_else(|| transport.with_servers("no response"));
     format!("timed out after {limit:?}: {cause}")
+}
+
+/// Repeats a close whose token was rejected, until the session would have expired. Otherwise, the
+/// program's next session would wait behind this one's locks.
+pub(crate) async fn close_with_next_token(
+    transport: Arc<Transport>,
+    request: CloseSessionRequest,
+    ttl: Duration,
+) {
+    let closing = async {
+        loop {
+            sleep(TOKEN_PAUSE).await;
+            match transport.retry_call(CALL_TIMEOUT, || request).await {
+                Err(error) if error.is_retryable() || transport.is_late_token(&error) => {}
+                _ => return,
+            }
+        }
+    };
+    timeout(ttl, closing).await.ok();
 }
 
 impl Client {
@@ -108,20 +128,24 @@ impl Client {
     /// # Errors
     /// Those that a retry cannot change, such as an invalid option or a wrong password.
     pub async fn session_when_available(&self, options: SessionOptions) -> Result<Session, Error> {
-        let report = |error: &Error| tracing::warn!(%error, "failed to open a session; retrying");
+        let report = |error: &Error, _| {
+            tracing::warn!(%error, "failed to open a session; retrying");
+        };
         self.session_reporting(options, report).await
     }
 
     /// Like [`Client::session_when_available`], but passes its first error to `report`, and each
-    /// one that has another kind of cause than the one before.
+    /// one that has another kind of cause than the one before. With it comes the
+    /// [last failure](Client::last_failure) during that attempt.
     #[doc(hidden)]
     pub async fn session_reporting(
         &self,
         options: SessionOptions,
-        report: impl Fn(&Error),
+        report: impl Fn(&Error, Option<String>),
     ) -> Result<Session, Error> {
         let mut reported = None;
         loop {
+            let began = clock::now();
             let (error, cause) = match self.session(options.clone()).await {
                 Err(error) if error.is_no_space() => (error, Cause::NoSpace),
                 Err(error) if error.is_retryable() => (error, Cause::Outage),
@@ -134,7 +158,7 @@ impl Client {
                 opened => return opened,
             };
             if reported.replace(cause) != Some(cause) {
-                report(&error);
+                report(&error, self.transport.failure_since(began));
             }
             sleep(cause.pause()).await;
         }
@@ -294,6 +318,10 @@ impl Client {
                     error @ (Error::SessionLost(_) | Error::PlaceLost { .. } | Error::Cancelled),
                 ) => {
                     tracing::warn!(%error, "campaigning again in a new session");
+                }
+                Err(error) if self.is_late_token(&error) => {
+                    tracing::warn!(%error, "campaigning again in a new session");
+                    timeout(CLOSE_TIMEOUT, session.close()).await.ok();
                 }
                 Err(error) if error.is_upgrade_unfinished() || error.is_no_space() => {
                     tracing::warn!(%error, "campaigning again after a pause");

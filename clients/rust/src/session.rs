@@ -49,6 +49,7 @@ use crate::{
     clock,
     error::{Error, incomplete},
     namespace::Namespace,
+    outage::close_with_next_token,
     primitives::{
         barrier::Barrier, contention::Contended, counter::Counter, election::Campaign,
         lock::LockRequest, safe_point::SafePoint, sequence::Sequence, timestamps::Timestamps,
@@ -374,7 +375,8 @@ impl Session {
     ///
     /// # Errors
     /// If no server responds, the session still ends for this client; the cluster expires it after
-    /// its TTL.
+    /// its TTL. If the token in the client's [file](crate::ClientBuilder::token_file) is rejected,
+    /// the close is repeated in the background until the file has a new one.
     pub async fn close(self) -> Result<(), Error> {
         let core = Arc::clone(self.core());
         core.takes_withdrawn().await;
@@ -571,6 +573,11 @@ impl Core {
             // The session lives on: another process has attached to it.
             Err(error @ Error::SessionLost(LossReason::Superseded)) => Err(error),
             Ok(_) | Err(Error::SessionLost(_)) => Ok(()),
+            Err(error) if self.transport.is_late_token(&error) => {
+                let closing = close_with_next_token(Arc::clone(&self.transport), request, self.ttl);
+                self.transport.runtime().spawn(closing);
+                Err(error)
+            }
             Err(error) => Err(error),
         }
     }

@@ -14,7 +14,7 @@ use crate::{
         suspension::suspend,
     },
     common::{
-        connect::{connect, despite_late_token, open_when_available, open_within},
+        connect::{connect, open_when_available, open_within, signals_after_prompt},
         failure::{Failure, HELD, LOST, UNREACHABLE},
         global::Global,
         output,
@@ -63,7 +63,7 @@ pub(crate) async fn run<F>(
 where
     F: Future<Output = Result<Held, Error>>,
 {
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(global)?;
     warn_of_short(what.ttl);
     let client = connect(global)?;
     loop {
@@ -71,9 +71,8 @@ where
             opened = open_for(&client, what) => opened?,
             signal = signals.end() => return Ok(signal_code(signal.as_raw())),
         };
-        let requested = despite_late_token(&client, what.rejoins, || request(&session));
         let acquired = tokio::select! {
-            acquired = acquire(&client, what, session.id(), requested) => acquired,
+            acquired = acquire(&client, what, session.id(), request(&session)) => acquired,
             signal = signals.end() => Err(Ended::Finally(Ok(signal_code(signal.as_raw())))),
         };
         let ended = match acquired {
@@ -133,6 +132,7 @@ async fn acquire(
             Ended::Finally(conflict(client, what, failure).await)
         }
         Error::SessionLost(_) | Error::PlaceLost { .. } => Ended::Lost(Err(failure)),
+        error if client.is_late_token(&error) => Ended::Lost(Err(failure)),
         Error::Server { reason, .. } if matches!(&*reason, "UPGRADE_UNFINISHED" | "NO_SPACE") => {
             Ended::Rejected(failure)
         }

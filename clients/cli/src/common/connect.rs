@@ -5,6 +5,7 @@ use crate::common::{
     global::{Access, DEFAULT_ENDPOINT, Global},
     namespace, output,
     password::password,
+    process::Signals,
 };
 use conclave_client::{Client, ClientBuilder, Error, Session, SessionOptions};
 use std::{ffi::OsString, mem, sync::OnceLock, time::Duration};
@@ -60,19 +61,35 @@ pub(crate) fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
 pub(crate) fn connect(global: &Global) -> Result<Client, Failure> {
     let mut client = builder(global)?;
     let access = &global.access;
-    let token = access.auth_jwt_token.as_deref().map(str::trim);
-    if let Some(token) = token.filter(|it| !it.is_empty()) {
+    if let Some(token) = token(access) {
         client = client.token(token)?;
-    } else if let Some(file) = access
-        .auth_jwt_token_file
-        .as_ref()
-        .filter(|it| !it.is_empty())
-    {
+    } else if let Some(file) = token_file(access) {
         client = client.token_file(file)?;
     } else if let Some((name, password)) = login(access) {
         client = client.user(name, password.map_or_else(prompted_password, Ok)?);
     }
     Ok(client.connect()?.namespace(namespace::get()))
+}
+
+/// Listens for signals, for a command that is yet to [`connect`]. A missing password is read first,
+/// since no signal could interrupt that afterwards.
+pub(crate) fn signals_after_prompt(global: &Global) -> Result<Signals, Failure> {
+    let access = &global.access;
+    let has_token = token(access).is_some() || token_file(access).is_some();
+    if !has_token && matches!(login(access), Some((_, None))) {
+        prompted_password()?;
+    }
+    Ok(Signals::new()?)
+}
+
+fn token(access: &Access) -> Option<&str> {
+    let token = access.auth_jwt_token.as_deref()?.trim();
+    (!token.is_empty()).then_some(token)
+}
+
+fn token_file(access: &Access) -> Option<&OsString> {
+    let file = access.auth_jwt_token_file.as_ref();
+    file.filter(|it| !it.is_empty())
 }
 
 /// The user, and its password if that is given.
@@ -120,8 +137,8 @@ pub(crate) async fn open_when_available(
     client: &Client,
     options: SessionOptions,
 ) -> Result<Session, Failure> {
-    let report = |error: &Error| {
-        let cause = client.last_failure().unwrap_or_else(|| error.to_string());
+    let report = |error: &Error, failure: Option<String>| {
+        let cause = failure.unwrap_or_else(|| error.to_string());
         output::report_line(&format!("waiting for the cluster: {cause}"));
     };
     Ok(client.session_reporting(options, report).await?)

@@ -14,15 +14,11 @@ use std::{
 use bytes::Bytes;
 use conclave_proto::v1::ProclaimRequest;
 use futures_util::FutureExt as _;
-use tokio::{
-    sync::{Mutex, watch},
-    time::sleep,
-};
+use tokio::sync::{Mutex, watch};
 
 use crate::{
     clock,
     error::{Error, joined},
-    outage::TOKEN_PAUSE,
     primitives::{
         contention::{CampaignOptions, Claim, Contended, Held, contend},
         lock::LockRequest,
@@ -355,15 +351,7 @@ where
     F: Future<Output = T>,
 {
     loop {
-        let leadership = match campaign.clone().await {
-            // A new session would have to wait behind this one, which cannot be closed now.
-            Err(error) if campaign.session.core().transport().is_late_token(&error) => {
-                tracing::warn!(%error, "campaigning again after a pause");
-                sleep(TOKEN_PAUSE).await;
-                continue;
-            }
-            elected => Arc::new(elected?),
-        };
+        let leadership = Arc::new(campaign.clone().await?);
         // The function may panic before it returns its future.
         let call = &mut active;
         let shared = Arc::clone(&leadership);

@@ -75,6 +75,33 @@ async fn runs_a_job(root: &Client, queue: &str) {
     .await;
 }
 
+/// Waits until each command's latest report of a wait blames the token, or does not.
+async fn all_blame_the_token(commands: &[Process], blames: bool) {
+    for command in commands {
+        eventually("a report of the cause", async || {
+            let stderr = command.stderr();
+            let mut lines = stderr.lines();
+            let latest = lines.rfind(|line| line.contains("waiting for the cluster"))?;
+            (latest.contains("the token expired") == blames).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+#[ignore = ".ci/run failovers"]
+async fn a_rejected_close_takes_effect_with_the_next_token() {
+    let setup = Setup::new("issuers-late-close").await;
+    let (root, client) = (root(&setup.cluster), setup.client());
+    let session = client.session(with_ttl(300)).await.unwrap();
+    let _held = session.lock("a").await.unwrap();
+    eventually("a rejection", async || client.leader("a").await.err()).await;
+    assert!(session.close().await.unwrap_err().is_login_rejection());
+
+    setup.replace_token();
+    drop(soon(root.lock("a")).await.unwrap());
+}
+
 #[tokio::test]
 #[ignore = ".ci/run failovers"]
 async fn loops_continue_in_new_sessions_unless_no_token_has_worked() {
@@ -107,14 +134,16 @@ async fn loops_continue_in_new_sessions_unless_no_token_has_worked() {
         reported(command, "waiting for the cluster").await;
     }
     setup.cluster.spawn(0);
-    for command in &commands {
-        reported(command, "the token expired").await;
-    }
+    all_blame_the_token(&commands, true).await;
     eventually("the end of their sessions", async || {
         let sessions = root.sessions().await.ok()?;
         sessions.iter().all(|it| it.ttl_ms > 2_000).then_some(())
     })
     .await;
+    // The rejection is still the server's last response, but no longer the cause.
+    setup.cluster.kill(0);
+    all_blame_the_token(&commands, false).await;
+    setup.cluster.spawn(0);
     let too_late = setup.client();
     let opening = too_late.session_when_available(with_ttl(2));
     assert!(soon(opening).await.unwrap_err().is_login_rejection());
@@ -133,7 +162,7 @@ async fn loops_continue_in_new_sessions_unless_no_token_has_worked() {
 /// The sessions outlast the test, so one that a loop abandoned would stay ahead of it in line.
 #[tokio::test]
 #[ignore = ".ci/run failovers"]
-async fn loops_continue_in_a_session_that_outlasts_the_token() {
+async fn loops_continue_at_once_if_their_sessions_outlast_the_token() {
     let setup = Setup::new("issuers-late").await;
     let (root, client) = (root(&setup.cluster), setup.client());
     let first = root.session(with_ttl(300)).await.unwrap();

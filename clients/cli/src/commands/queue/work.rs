@@ -28,7 +28,7 @@ use super::{args::WorkArgs, render};
 use crate::{
     child::watchdog::Watchdog,
     common::{
-        connect::{connect, despite_late_token, open, open_when_available},
+        connect::{connect, despite_late_token, open, open_when_available, signals_after_prompt},
         failure::{Failure, GENERAL, LOST, UNREACHABLE},
         global::Global,
         output,
@@ -57,7 +57,7 @@ struct SignalState {
 
 /// Runs the command for each job until a signal arrives or the queues are drained.
 pub(super) async fn run(args: WorkArgs, global: &Global) -> Result<u8, Failure> {
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(global)?;
     let client = connect(global)?;
     if args
         .then
@@ -133,9 +133,14 @@ async fn serve(
     // Validate the queue name before any command runs.
     if let Some(next) = &args.then
         && let Err(error) = client.queues().queue(next).await
-        && !client.is_late_token(&error)
     {
-        worker.fail(error.into());
+        let is_late = args.rejoin && client.is_late_token(&error);
+        let mut failure = Failure::from(error);
+        if is_late {
+            // The next session waits for the token, and repeats this check.
+            failure.code = UNREACHABLE;
+        }
+        worker.fail(failure);
     }
     LocalSet::new().run_until(worker.run(signals)).await;
     worker.queues.withdrawn().await;

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     error::{Error, incomplete},
-    outage::REJECTED_PAUSE,
+    outage::{REJECTED_PAUSE, TOKEN_PAUSE},
     primitives::{contention::Held, election::Leadership},
     session::{
         Session, credentials::nonce, grants::Grants, idempotent::execute_now,
@@ -97,11 +97,13 @@ impl Member {
     /// Joins, and serves slots until the session is lost or the cluster refuses a request.
     pub(super) async fn serve(&mut self, count: u32, value: &Bytes) -> Error {
         while let Err(error) = self.join(count, value).await {
-            if !error.is_no_space() && !self.is_late_token(&error) {
-                return error;
-            }
+            let pause = match &error {
+                error if error.is_no_space() => REJECTED_PAUSE,
+                error if self.is_late_token(error) => TOKEN_PAUSE,
+                _ => return error,
+            };
             tracing::warn!(%error, slots = self.name, "joining again after a pause");
-            sleep(REJECTED_PAUSE).await;
+            sleep(pause).await;
         }
         loop {
             tokio::select! {
