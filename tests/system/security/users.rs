@@ -1,6 +1,13 @@
 //! Tests commands that authenticate as a user.
 
-use conclave_harness::{Cluster, reported};
+use std::{
+    io::Write as _,
+    os::{fd::OwnedFd, unix::net::UnixStream},
+};
+
+use conclave_harness::{Cluster, Directory, Process, conclave, reported};
+use conclave_testkit::eventually;
+use rustix::{io::ioctl_fionread, process::Signal};
 
 use crate::support::users::with_users;
 
@@ -62,5 +69,40 @@ async fn a_wrong_password_is_named_by_every_command() {
             error_message.contains("authentication failed"),
             "{line}: {error_message}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_signal_interrupts_the_reading_of_a_password() {
+    let directory = Directory::new("users-prompt");
+    for line in [
+        "lock a -- true",
+        "elect a b",
+        "elect a --observe",
+        "slots a b --count=1 -- true",
+        "slots a --observe",
+        "queue put a b",
+        "queue work a -- true",
+        "kv next a b",
+        "counter add a 1",
+        "counter wait a 1",
+        "barrier a --parties=2",
+        "watch a -- true",
+        "postgres relay --keep-trying",
+    ] {
+        let (mut keyboard, stdin) = UnixStream::pair().unwrap();
+        keyboard.write_all(b"half a passw").unwrap();
+        let mut command = conclave();
+        command
+            .args(["--user=u", "--endpoints=127.0.0.1:1"])
+            .args(line.split(' '))
+            .env("CONCLAVE_POSTGRES_URL", "postgres://u@127.0.0.1:1/a")
+            .stdin(OwnedFd::from(stdin.try_clone().unwrap()));
+        let process = Process::start(directory.path(), &mut command);
+        let is_read = async || (ioctl_fionread(&stdin).unwrap() == 0).then_some(());
+        eventually(line, is_read).await;
+        process.signal(Signal::TERM);
+        let ended = process.ended().await;
+        assert_eq!(ended.code, 143, "{line}: {ended:?}");
     }
 }

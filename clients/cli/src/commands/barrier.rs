@@ -7,13 +7,12 @@ use conclave_client::{BarrierInfo, Error, LossReason, Session};
 use serde_json::{Value, json};
 
 use crate::common::{
-    connect::connect,
+    connect::{connect, signals_after_prompt},
     duration,
     failure::{Failure, GENERAL, UNREACHABLE},
     flags,
     global::Global,
     output::{self, Format},
-    process::Signals,
     session::{Ended, in_session_within},
     waiting,
 };
@@ -72,7 +71,7 @@ pub(crate) async fn wait(args: BarrierArgs, global: Global) -> Result<u8, Failur
         };
         waiting::explained(opened, explain).await
     };
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(&global)?;
     let ended = in_session_within(&global, "", args.wait, &mut signals, waiting).await?;
     let opened = match ended {
         Ended::Done(opened) => opened.map_err(|error| not_opened(name, error))?,

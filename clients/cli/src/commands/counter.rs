@@ -8,13 +8,12 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use crate::common::{
-    connect::connect,
+    connect::{connect, signals_after_prompt},
     duration,
     failure::{Failure, HELD, TIMED_OUT, UNREACHABLE, USAGE},
     flags,
     global::Global,
     output::{self, Format, session_hex, session_value},
-    process::Signals,
     session::{Ended, Guard, in_session, in_session_within},
     waiting::explained,
 };
@@ -198,7 +197,7 @@ where
         Some(it) => counter.guarded(&it.name, it.token),
         None => counter,
     };
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(global)?;
     let purpose = format!("counter {name}");
     let on_counter = |session: Session| work(guarded(session.counter(&name)));
     let ended = in_session(global, &purpose, &mut signals, on_counter).await?;
@@ -231,7 +230,7 @@ where
 async fn wait(args: WaitArgs, global: &Global) -> Result<u8, Failure> {
     let name = &args.counter.name;
     let started = Instant::now();
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(global)?;
     let mut has_begun = false;
     let purpose = format!("counter {name}");
     loop {

@@ -16,13 +16,13 @@ use crate::{
     },
     commands::list,
     common::{
-        connect::connect,
+        connect::{connect, signals_after_prompt},
         duration,
         failure::{Failure, USAGE},
         flags,
         global::Global,
         output::{self, Format, session_hex},
-        process::{Signals, signal_code},
+        process::signal_code,
     },
 };
 
@@ -164,7 +164,7 @@ pub(crate) async fn run(args: ElectArgs, global: Global) -> Result<u8, Failure> 
 
 /// Prints a line for each change, until a signal arrives or stdout is closed.
 async fn observe(name: &str, global: &Global) -> Result<u8, Failure> {
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(global)?;
     let mut observer = connect(global)?.observe(name);
     let mut unread = pin!(output::unread());
     let mut was_reported = false;

@@ -27,11 +27,10 @@ use self::{
     txn::bytes_of,
 };
 use crate::common::{
-    connect::connect,
+    connect::{connect, signals_after_prompt},
     failure::{Failure, GENERAL, HELD},
     global::Global,
     output::{self, Format},
-    process::Signals,
     session::{Ended, Guard, in_session},
 };
 
@@ -97,7 +96,7 @@ async fn next(args: NextArgs, global: &Global) -> Result<u8, Failure> {
     } else {
         args.value.into_vec()
     };
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(global)?;
     let purpose = format!("sequence {}", args.name);
     let put = async |session: Session| {
         let sequence = session

@@ -3,23 +3,24 @@
 use std::{
     env,
     io::{self, IsTerminal as _},
+    mem,
     net::SocketAddr,
     path::PathBuf,
     time::Duration,
 };
 
 use clap::{Args, Subcommand};
+use conclave_client::Client;
 use conclave_postgres::{Error, MIGRATIONS, Relay, UrlSource};
 use conclave_server::server::is_missing;
 use tokio::{net::TcpListener, time::sleep};
 
 use crate::common::{
-    connect::connect,
+    connect::{connect, signals_after_prompt},
     duration,
     failure::{Failure, GENERAL, USAGE},
     global::Global,
     namespace, output,
-    process::Signals,
 };
 
 const URL_VARIABLE: &str = "CONCLAVE_POSTGRES_URL";
@@ -120,18 +121,10 @@ async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
         .with_ansi(io::stderr().is_terminal())
         .with_target(false)
         .init();
-    // This may read a password, which a signal must be able to interrupt.
-    let connected = connect(global);
-    let mut signals = Signals::new()?;
-    let client = match connected {
-        Err(error) if args.keep_trying && lacks_file(global) => {
-            tracing::warn!(%error, "not relaying; retrying");
-            tokio::select! {
-                () = await_files(global) => connect(global)?,
-                _ = signals.end() => return Ok(()),
-            }
-        }
-        connected => connected?,
+    let mut signals = signals_after_prompt(global)?;
+    let client = tokio::select! {
+        connected = connect_when_files_exist(global, args.keep_trying) => connected?,
+        _ = signals.end() => return Ok(()),
     };
     let relay = Relay {
         url,
@@ -157,10 +150,22 @@ async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
     })
 }
 
-/// Waits for the token and the certificates, which another program may write after this one's start.
-async fn await_files(global: &Global) {
-    while lacks_file(global) {
-        sleep(FILE_PAUSE).await;
+/// If `waits`, this waits for the token and the certificates, which another program may write after
+/// this one's start.
+async fn connect_when_files_exist(global: &Global, waits: bool) -> Result<Client, Failure> {
+    let mut is_logged = false;
+    loop {
+        // A file may also appear right after the attempt.
+        let lacked_file = lacks_file(global);
+        match connect(global) {
+            Err(error) if waits && (lacked_file || lacks_file(global)) => {
+                if !mem::replace(&mut is_logged, true) {
+                    tracing::warn!(%error, "not relaying; retrying");
+                }
+                sleep(FILE_PAUSE).await;
+            }
+            connected => return connected,
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     child::{group::Group, watchdog::Watchdog},
     commands::kv::{args::WatchArgs, gone, show, watch_of},
     common::{
-        connect::connect,
+        connect::{connect, signals_after_prompt},
         failure::Failure,
         global::Global,
         output::{self, session_hex},
@@ -30,7 +30,7 @@ const VARIABLE_BYTES_MAX: usize = 64 << 10;
 
 /// Runs the command once for each change, sequentially.
 pub(crate) async fn run(args: WatchArgs, global: Global) -> Result<u8, Failure> {
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(&global)?;
     let client = connect(&global)?;
     let mut watching = tokio::select! {
         begun = client.watch(watch_of(&args.watched)) => begun?,

@@ -18,12 +18,11 @@ use super::{
     render, surprises, wait,
 };
 use crate::common::{
-    connect::connect,
+    connect::{connect, signals_after_prompt},
     duration,
     failure::{Failure, GENERAL, HELD, USAGE},
     global::Global,
     output::{self, Format},
-    process::Signals,
     session::{Ended, in_session},
     space,
 };
@@ -48,7 +47,7 @@ pub(super) async fn run(mut args: PutArgs, global: &Global) -> Result<u8, Failur
     } else {
         Bodies::One(Some(body(args.body.take(), args.file.as_deref())?))
     };
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(global)?;
     let purpose = format!("queue {queue}");
     let mut is_first = true;
     let mut put = Vec::new();

@@ -27,7 +27,7 @@ use crate::{
         suspension::suspend_all,
     },
     common::{
-        connect::connect,
+        connect::{connect, signals_after_prompt},
         failure::Failure,
         global::Global,
         output,
@@ -55,7 +55,7 @@ pub(super) async fn run(
     args: &SlotsArgs,
     global: &Global,
 ) -> Result<u8, Failure> {
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(global)?;
     signals.listen_for(Signal::TSTP)?;
     warn_of_short(args.ttl);
     warnings::report();

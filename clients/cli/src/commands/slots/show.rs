@@ -11,12 +11,12 @@ use tokio::time::timeout;
 use crate::{
     commands::list::bench,
     common::{
-        connect::connect,
+        connect::{connect, signals_after_prompt},
         duration,
         failure::{Failure, USAGE},
         global::Global,
         output::{self, Format, session_hex},
-        process::{Signals, signal_code},
+        process::signal_code,
     },
 };
 
@@ -66,7 +66,7 @@ pub(super) async fn owners(name: &str, global: &Global) -> Result<u8, Failure> {
 
 /// Shows the owners after each change, until a signal arrives or stdout is closed.
 pub(super) async fn observe(name: &str, global: &Global) -> Result<u8, Failure> {
-    let mut signals = Signals::new()?;
+    let mut signals = signals_after_prompt(global)?;
     let client = connect(global)?;
     let following = pin!(follow(&client, not_empty(name)?, global.output));
     tokio::select! {
