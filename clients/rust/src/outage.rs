@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use conclave_proto::v1::CloseSessionRequest;
 use futures_util::FutureExt as _;
 use tokio::{
     sync::watch,
@@ -23,7 +22,7 @@ use crate::{
     queue::work::Worker,
     session::{Session, SessionOptions},
     session_state::Micros,
-    transport::{CALL_TIMEOUT, Transport},
+    transport::Transport,
 };
 
 /// The pause between attempts to open a session, each of which retries for five seconds.
@@ -58,25 +57,6 @@ pub(crate) fn describe_timeout(transport: &Transport, began: Micros, limit: Dura
     let cause = transport.failure_since(began);
     let cause = cause.unwrap_or_else(|| transport.with_servers("no response"));
     format!("timed out after {limit:?}: {cause}")
-}
-
-/// Repeats a close whose token was rejected, until the session would have expired. Otherwise, the
-/// program's next session would wait behind this one's locks.
-pub(crate) async fn close_with_next_token(
-    transport: Arc<Transport>,
-    request: CloseSessionRequest,
-    ttl: Duration,
-) {
-    let closing = async {
-        loop {
-            sleep(TOKEN_PAUSE).await;
-            match transport.retry_call(CALL_TIMEOUT, || request).await {
-                Err(error) if error.is_retryable() || transport.is_late_token(&error) => {}
-                _ => return,
-            }
-        }
-    };
-    timeout(ttl, closing).await.ok();
 }
 
 impl Client {

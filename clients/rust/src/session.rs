@@ -3,6 +3,7 @@
 //! module adds the clock and the network.
 
 pub(crate) mod claims;
+mod closing;
 pub(crate) mod credentials;
 pub(crate) mod events;
 pub(crate) mod fallback;
@@ -47,9 +48,8 @@ use self::{
 use crate::{
     client::Client,
     clock,
-    error::{Error, incomplete},
+    error::{Error, incomplete, joined},
     namespace::Namespace,
-    outage::close_with_next_token,
     primitives::{
         barrier::Barrier, contention::Contended, counter::Counter, election::Campaign,
         lock::LockRequest, safe_point::SafePoint, sequence::Sequence, timestamps::Timestamps,
@@ -376,7 +376,7 @@ impl Session {
     /// # Errors
     /// If no server responds, the session still ends for this client; the cluster expires it after
     /// its TTL. If the token in the client's [file](crate::ClientBuilder::token_file) is rejected,
-    /// the close is repeated in the background until the file has a new one.
+    /// the close is repeated in the background for up to a TTL, since the file may get a new one.
     pub async fn close(self) -> Result<(), Error> {
         let core = Arc::clone(self.core());
         core.takes_withdrawn().await;
@@ -569,17 +569,9 @@ impl Core {
             session_id: self.id,
             attachment: self.attachment,
         };
-        match self.transport.retry_call(CALL_TIMEOUT, || request).await {
-            // The session lives on: another process has attached to it.
-            Err(error @ Error::SessionLost(LossReason::Superseded)) => Err(error),
-            Ok(_) | Err(Error::SessionLost(_)) => Ok(()),
-            Err(error) if self.transport.is_late_token(&error) => {
-                let closing = close_with_next_token(Arc::clone(&self.transport), request, self.ttl);
-                self.transport.runtime().spawn(closing);
-                Err(error)
-            }
-            Err(error) => Err(error),
-        }
+        // Callers give up long before the client has passed over a hung server.
+        let closing = closing::close(Arc::clone(&self.transport), request, self.ttl);
+        joined(self.transport.runtime().spawn(closing).await)
     }
 
     fn life(&self) -> MutexGuard<'_, SessionInner> {

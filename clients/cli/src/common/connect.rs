@@ -77,6 +77,8 @@ pub(crate) fn signals_after_prompt(global: &Global) -> Result<Signals, Failure> 
     let access = &global.access;
     let has_token = token(access).is_some() || token_file(access).is_some();
     if !has_token && matches!(login(access), Some((_, None))) {
+        // Nobody should type a password only to learn of a wrong flag.
+        drop(builder(global)?);
         prompted_password()?;
     }
     Ok(Signals::new()?)

@@ -5,6 +5,7 @@ use std::{convert::Infallible, fs, future::pending, path::PathBuf, time::Duratio
 use conclave_client::{Client, Session, SessionOptions, Slot};
 use conclave_harness::{Cluster, Process, reported};
 use conclave_testkit::{eventually, soon};
+use futures_util::FutureExt as _;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::{sync::mpsc, task::JoinSet};
@@ -94,12 +95,20 @@ async fn a_rejected_close_takes_effect_with_the_next_token() {
     let setup = Setup::new("issuers-late-close").await;
     let (root, client) = (root(&setup.cluster), setup.client());
     let session = client.session(with_ttl(300)).await.unwrap();
-    let _held = session.lock("a").await.unwrap();
+    let impatient = client.session(with_ttl(300)).await.unwrap();
+    let _held = (
+        session.lock("a").await.unwrap(),
+        impatient.lock("b").await.unwrap(),
+    );
     eventually("a rejection", async || client.leader("a").await.err()).await;
     assert!(session.close().await.unwrap_err().is_login_rejection());
+    // Behind a hung member, a loop gives up before it sees the rejection.
+    assert!(impatient.close().now_or_never().is_none());
 
     setup.replace_token();
-    drop(soon(root.lock("a")).await.unwrap());
+    for name in ["a", "b"] {
+        drop(soon(root.lock(name)).await.unwrap());
+    }
 }
 
 #[tokio::test]
