@@ -58,7 +58,8 @@ def test_the_log_has_the_error_of_each_host(db: Database, relay: StartRelay) -> 
     one_is_down.await_line("retrying", "host 1", "authentication failed", "host 2", "refused")
     both_reject = relay(url=wrong.replace("@", f"@127.0.0.2:{db.server.port},"))
     assert both_reject.child.wait(WAIT) == 1
-    assert both_reject.log().count("authentication failed") == 2
+    # The reader of the metrics may have logged the same error before.
+    assert both_reject.log().splitlines()[-1].count("authentication failed") == 2
 
 
 def test_relays_follow_their_url(db: Database, cluster: Cluster, relay: StartRelay) -> None:
