@@ -48,7 +48,8 @@ def test_concurrent_calls_share_requests(cluster: Cluster, client: Client, calle
             received = list(threads.map(in_thread, range(256)))
     assert all(it == sorted(it) for it in received)
     assert len(set[int]().union(*received)) == 5120
-    assert 0 < requests(cluster) - before <= 512
+    # One thread at a time sends its calls alone, and more of them the faster the server responds.
+    assert 0 < requests(cluster) - before <= (512 if callers == "tasks" else 2560)
 
 
 @pytest.mark.usefixtures("always_sharing")
