@@ -48,7 +48,7 @@ use self::{
 use crate::{
     client::Client,
     clock,
-    error::{Error, incomplete, joined},
+    error::{Error, incomplete},
     namespace::Namespace,
     primitives::{
         barrier::Barrier, contention::Contended, counter::Counter, election::Campaign,
@@ -371,7 +371,7 @@ impl Session {
 
     /// Closes the session. The cluster immediately releases everything bound to it, and its guards
     /// are lost. Jobs claimed for dropped requests are released first, so that they do not use up
-    /// an attempt.
+    /// an attempt. If the future is dropped after that, the close continues in the background.
     ///
     /// # Errors
     /// If no server responds, the session still ends for this client; the cluster expires it after
@@ -569,9 +569,7 @@ impl Core {
             session_id: self.id,
             attachment: self.attachment,
         };
-        // Callers give up long before the client has passed over a hung server.
-        let closing = closing::close(Arc::clone(&self.transport), request, self.ttl);
-        joined(self.transport.runtime().spawn(closing).await)
+        closing::close(&self.transport, request, self.ttl).await
     }
 
     fn life(&self) -> MutexGuard<'_, SessionInner> {

@@ -198,3 +198,15 @@ fn a_client_with_a_lasting_runtime_serves_one_runtime_after_another() {
         });
     }
 }
+
+#[test]
+fn a_close_does_not_hang_while_nothing_drives_the_runtime_of_its_client() {
+    let idle = runtime();
+    let (_cluster, session) = idle.block_on(async {
+        let cluster = Cluster::ready("idle-runtime", 1).await;
+        let session = cluster.session(&cluster.client(), LONG).await;
+        (cluster, session)
+    });
+    let error = runtime().block_on(soon(session.close())).unwrap_err();
+    assert!(error.is_retryable(), "{error:?}");
+}

@@ -101,9 +101,9 @@ async fn a_rejected_close_takes_effect_with_the_next_token() {
         impatient.lock("b").await.unwrap(),
     );
     eventually("a rejection", async || client.leader("a").await.err()).await;
-    assert!(session.close().await.unwrap_err().is_login_rejection());
     // Behind a hung member, a loop gives up before it sees the rejection.
     assert!(impatient.close().now_or_never().is_none());
+    assert!(session.close().await.unwrap_err().is_login_rejection());
 
     setup.replace_token();
     for name in ["a", "b"] {
