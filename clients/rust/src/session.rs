@@ -371,7 +371,8 @@ impl Session {
 
     /// Closes the session. The cluster immediately releases everything bound to it, and its guards
     /// are lost. Jobs claimed for dropped requests are released first, so that they do not use up
-    /// an attempt. If the future is dropped after that, the close continues in the background.
+    /// an attempt. Dropping the future during that step only drops this handle; afterwards, the close
+    /// continues in the background.
     ///
     /// # Errors
     /// If no server responds, the session still ends for this client; the cluster expires it after

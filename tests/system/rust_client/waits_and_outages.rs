@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::support::cli::run;
@@ -265,4 +265,22 @@ async fn a_wait_that_lasts_says_what_it_waits_for() {
         let said = || async { process.stderr().contains(text).then_some(()) };
         eventually(text, said).await;
     }
+}
+
+#[tokio::test]
+#[ignore = ".ci/run failovers"]
+async fn an_abandoned_close_frees_the_locks_once_the_cluster_is_back() {
+    let mut cluster = Cluster::ready("close-in-outage", 1).await;
+    let client = cluster.client();
+    let session = cluster.session(&client, 10 * TTL).await;
+    let _held = session.lock("a").await.unwrap();
+    cluster.kill(0);
+    let patience = Duration::from_millis(500);
+    timeout(patience, session.close()).await.unwrap_err();
+    // Longer than the first repetition tries.
+    sleep(Duration::from_secs(6)).await;
+
+    cluster.spawn(0);
+    cluster.leader().await;
+    drop(soon(client.lock("a")).await.unwrap());
 }

@@ -3,7 +3,10 @@
 //! A session that could not be closed keeps its locks until it expires. For example, a leader whose
 //! token file is replaced late would campaign in a new session, and wait behind its former one. So a
 //! close is repeated in the background, for up to a TTL, if its token is rejected. The same holds if
-//! its caller gives up, which loops do long before the client has passed over a hung server.
+//! its caller gives up, as loops do long before the client has passed over a hung server.
+//!
+//! A caller that is told that no server has responded may rely on the session lasting until it
+//! expires, as [`Session::close`](super::Session::close) promises. That close is not repeated.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,44 +17,29 @@ use crate::{
     error::Error,
     outage::TOKEN_PAUSE,
     session_state::LossReason,
-    transport::{CALL_TIMEOUT, Transport},
+    transport::{CALL_TIMEOUT, Transport, shutdown::OnDrop},
 };
 
-/// Returns the result of the first call.
+/// Succeeds if the session no longer exists. Takes as long as one call, and does not wait for the
+/// repetitions.
 pub(super) async fn close(
     transport: &Arc<Transport>,
     request: CloseSessionRequest,
     ttl: Duration,
 ) -> Result<(), Error> {
-    let mut repetition = RepeatOnDrop {
-        transport,
-        request,
-        ttl,
-        is_needed: true,
-    };
+    let repetition = OnDrop::new(|| {
+        let repeating = repeat(Arc::clone(transport), request, ttl);
+        transport.runtime().spawn(repeating);
+    });
     let result = transport.retry_call(CALL_TIMEOUT, || request).await;
-    repetition.is_needed = matches!(&result, Err(error) if transport.is_late_token(error));
+    if !matches!(&result, Err(error) if transport.is_late_token(error)) {
+        repetition.disarm();
+    }
     match result {
         // The session lives on: another process has attached to it.
         Err(error @ Error::SessionLost(LossReason::Superseded)) => Err(error),
         Ok(_) | Err(Error::SessionLost(_)) => Ok(()),
         Err(error) => Err(error),
-    }
-}
-
-struct RepeatOnDrop<'a> {
-    transport: &'a Arc<Transport>,
-    request: CloseSessionRequest,
-    ttl: Duration,
-    is_needed: bool,
-}
-
-impl Drop for RepeatOnDrop<'_> {
-    fn drop(&mut self) {
-        if self.is_needed {
-            let repeating = repeat(Arc::clone(self.transport), self.request, self.ttl);
-            self.transport.runtime().spawn(repeating);
-        }
     }
 }
 

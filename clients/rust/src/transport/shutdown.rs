@@ -33,14 +33,19 @@ pub(crate) fn spawn_or_release(
     task: impl Future<Output = ()> + Send + 'static,
     release: impl FnOnce() + Send + 'static,
 ) -> JoinHandle<()> {
-    let unfinished = OnDrop(Some(release));
+    let unfinished = OnDrop::new(release);
     runtime.spawn(task.map(move |()| unfinished.disarm()))
 }
 
-struct OnDrop<F: FnOnce()>(Option<F>);
+/// Runs an action when it is dropped, unless it was disarmed.
+pub(crate) struct OnDrop<F: FnOnce()>(Option<F>);
 
 impl<F: FnOnce()> OnDrop<F> {
-    fn disarm(mut self) {
+    pub(crate) fn new(action: F) -> Self {
+        OnDrop(Some(action))
+    }
+
+    pub(crate) fn disarm(mut self) {
         self.0 = None;
     }
 }

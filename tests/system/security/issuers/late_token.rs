@@ -8,7 +8,7 @@ use conclave_testkit::{eventually, soon};
 use futures_util::FutureExt as _;
 use rustix::process::Signal;
 use serde_json::json;
-use tokio::{sync::mpsc, task::JoinSet};
+use tokio::{sync::mpsc, task::JoinSet, time::sleep};
 
 use super::{holders::one_member, root};
 use crate::support::issuer::{Issuer, in_seconds};
@@ -104,6 +104,8 @@ async fn a_rejected_close_takes_effect_with_the_next_token() {
     // Behind a hung member, a loop gives up before it sees the rejection.
     assert!(impatient.close().now_or_never().is_none());
     assert!(session.close().await.unwrap_err().is_login_rejection());
+    // The repetitions must be rejected too.
+    sleep(Duration::from_millis(500)).await;
 
     setup.replace_token();
     for name in ["a", "b"] {
@@ -201,7 +203,7 @@ async fn loops_continue_at_once_if_their_sessions_outlast_the_token() {
         reported(command, "the token expired").await;
     }
     // A slot is resigned a second after its work has ended.
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    sleep(Duration::from_secs(2)).await;
 
     setup.replace_token();
     first.close().await.unwrap();
