@@ -297,7 +297,9 @@ async fn failed_jobs_in_groups_of_one_stay_within_the_formula_and_block_nothing(
 #[cfg(target_os = "linux")]
 #[ignore = ".ci/run memory"]
 async fn sixty_thousand_waiting_calls_stay_within_the_formula_at_the_quota() {
-    let (mut cluster, port, limit) = start_alone("waiters", WAITING_SESSIONS + 2).await;
+    // The manual counts 64 such calls as a connection. A tenth of that suffices without other loads.
+    let connections = WAITING_SESSIONS * WAITS_PER_SESSION / 640;
+    let (mut cluster, port, limit) = start_alone("waiters", connections).await;
     let mut calls = Vec::new();
     for session in 0..WAITING_SESSIONS {
         calls.push(backlogs::wait(port, format!("idle-{session}")).await);
