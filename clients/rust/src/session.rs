@@ -371,13 +371,14 @@ impl Session {
 
     /// Closes the session. The cluster immediately releases everything bound to it, and its guards
     /// are lost. Jobs claimed for dropped requests are released first, so that they do not use up
-    /// an attempt. Dropping the future during that step only drops this handle; afterwards, the close
-    /// continues in the background.
+    /// an attempt. Dropping the future during that step is like dropping this handle. If it is
+    /// dropped later, the close continues in the background.
     ///
     /// # Errors
     /// If no server responds, the session still ends for this client; the cluster expires it after
-    /// its TTL. If the token in the client's [file](crate::ClientBuilder::token_file) is rejected,
-    /// the close is repeated in the background for up to a TTL, since the file may get a new one.
+    /// its TTL, unless the request has arrived after all. If the token in the client's
+    /// [file](crate::ClientBuilder::token_file) is rejected, the close is repeated in the background
+    /// for up to a TTL, since the file may get a new one.
     pub async fn close(self) -> Result<(), Error> {
         let core = Arc::clone(self.core());
         core.takes_withdrawn().await;

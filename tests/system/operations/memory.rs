@@ -297,8 +297,8 @@ async fn failed_jobs_in_groups_of_one_stay_within_the_formula_and_block_nothing(
 #[cfg(target_os = "linux")]
 #[ignore = ".ci/run memory"]
 async fn sixty_thousand_waiting_calls_stay_within_the_formula_at_the_quota() {
-    // The manual counts 64 such calls as a connection. A tenth of that suffices without other loads.
-    let connections = WAITING_SESSIONS * WAITS_PER_SESSION / 640;
+    // The manual counts 64 waiting calls as a connection. Without other loads, a tenth suffices.
+    let connections = WAITING_SESSIONS * WAITS_PER_SESSION / 64 / 10;
     let (mut cluster, port, limit) = start_alone("waiters", connections).await;
     let mut calls = Vec::new();
     for session in 0..WAITING_SESSIONS {

@@ -5,8 +5,8 @@
 //! close is repeated in the background, for up to a TTL, if its token is rejected. The same holds if
 //! its caller gives up, as loops do long before the client has passed over a hung server.
 //!
-//! A caller that is told that no server has responded may rely on the session lasting until it
-//! expires, as [`Session::close`](super::Session::close) promises. That close is not repeated.
+//! A close that fails because no server has responded is not repeated. Programs written for 0.1.6
+//! may rely on that.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,8 +20,8 @@ use crate::{
     transport::{CALL_TIMEOUT, Transport, shutdown::OnDrop},
 };
 
-/// Succeeds if the session no longer exists. Takes as long as one call, and does not wait for the
-/// repetitions.
+/// Succeeds if the session no longer exists. Tries for [`CALL_TIMEOUT`], and does not wait for the
+/// repetitions in the background.
 pub(super) async fn close(
     transport: &Arc<Transport>,
     request: CloseSessionRequest,
