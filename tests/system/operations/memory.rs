@@ -210,8 +210,9 @@ async fn a_member_stays_within_the_formula_while_one_command_deletes_all_keys() 
     let quota = quota();
     let keys = quota * 9 / 10 / 400;
     // The other loads are absent, so they get no share. Neither does the memory that was freed in
-    // the last second, whose amount depends on the machine's speed.
-    let limit = 2 * quota + 16 * MIB + keys * 1_024;
+    // the last second, whose amount depends on the machine's speed. The constant is for the
+    // program itself, which is large in a test build.
+    let limit = 2 * quota + 48 * MIB + keys * 1_024;
     let variables = &[("MIMALLOC_PURGE_DELAY", "0")];
     let flags = vec![
         format!("--quota-backend-bytes={quota}"),
