@@ -31,8 +31,8 @@ final class Obstacles {
   private final Transport transport;
   private final Set<Wait> waits = ConcurrentHashMap.newKeySet();
 
-  /** When each name was last asked about. */
-  private final Map<String, Long> asked = new ConcurrentHashMap<>();
+  /** When each name was last asked about. Its monitor is held throughout a round of checks. */
+  private final Map<String, Long> asked = new HashMap<>();
 
   /** When each obstacle was last logged. */
   private final Map<String, Long> logged = new HashMap<>();
@@ -62,11 +62,13 @@ final class Obstacles {
 
   /** Asks about the names that are due, one at a time. */
   void ask(long now) throws InterruptedException {
-    asked.values().removeIf(it -> now - it >= INTERVAL);
-    for (Wait wait : waits) {
-      for (String name : wait.names) {
-        if (now - wait.start >= ASK_AFTER && asked.putIfAbsent(name, now) == null) {
-          warn(obstacleOf(name), now);
+    synchronized (asked) {
+      asked.values().removeIf(it -> now - it >= INTERVAL);
+      for (Wait wait : waits) {
+        for (String name : wait.names) {
+          if (now - wait.start >= ASK_AFTER && asked.putIfAbsent(name, now) == null) {
+            warn(obstacleOf(name), now);
+          }
         }
       }
     }

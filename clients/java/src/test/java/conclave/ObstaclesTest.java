@@ -9,6 +9,7 @@ import conclave.junit.TestCluster;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.locks.LockSupport;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
@@ -79,11 +80,15 @@ class ObstaclesTest {
     }
   }
 
+  /** Also delays each check, so that the client's timer always fires during a round of three. */
   private static AtomicInteger countChecks(Relay relay) {
     var checks = new AtomicInteger();
     relay.edit(
         request -> {
-          checks.addAndGet(request.contains("\"token\":0") ? 1 : 0);
+          if (request.contains("\"token\":0")) {
+            checks.incrementAndGet();
+            LockSupport.parkNanos(Duration.ofMillis(600).toNanos());
+          }
           return request;
         });
     return checks;
