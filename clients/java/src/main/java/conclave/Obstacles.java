@@ -31,7 +31,7 @@ final class Obstacles {
   private final Transport transport;
   private final Set<Wait> waits = ConcurrentHashMap.newKeySet();
 
-  /** When each name was last asked about. Its monitor is held throughout a round of checks. */
+  /** When each name was last asked about. It is locked, since tests call ask too. */
   private final Map<String, Long> asked = new HashMap<>();
 
   /** When each obstacle was last logged. */

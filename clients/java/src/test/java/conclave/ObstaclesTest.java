@@ -44,7 +44,7 @@ class ObstaclesTest {
   void longWaitsShareACheckEachMinute(TestCluster cluster) throws Exception {
     try (var relay = new Relay(cluster);
         Client client = relay.settings().connect()) {
-      AtomicInteger checks = countChecks(relay);
+      AtomicInteger checks = countAndDelayChecks(relay);
       put(client, "second/color");
       put(client, "primary/color");
       logOf(
@@ -67,7 +67,7 @@ class ObstaclesTest {
   void aShortWaitCostsNoCheck(TestCluster cluster) throws Exception {
     try (var relay = new Relay(cluster);
         Client client = relay.settings().connect()) {
-      AtomicInteger checks = countChecks(relay);
+      AtomicInteger checks = countAndDelayChecks(relay);
       long start = Time.now();
       client.obstacles.during(
           List.of("short"),
@@ -80,8 +80,8 @@ class ObstaclesTest {
     }
   }
 
-  /** Also delays each check, so that the client's timer always fires during a round of three. */
-  private static AtomicInteger countChecks(Relay relay) {
+  /** The delay makes the client's timer fire during each round of three checks. */
+  private static AtomicInteger countAndDelayChecks(Relay relay) {
     var checks = new AtomicInteger();
     relay.edit(
         request -> {
