@@ -242,7 +242,9 @@ async fn a_cluster_grows_replaces_a_machine_and_shrinks() {
     machines
         .run(&format!("a$ conclave serve --name a {LISTEN}"))
         .await;
-    machines.run("$ conclave kv put k v").await;
+    machines
+        .run("$ until conclave tso; do sleep 0.1; done; conclave kv put k v")
+        .await;
     machines.follow("Grow").await;
     machines.have(&["a", "b", "c"]).await;
     machines.follow("Replace a machine").await;
