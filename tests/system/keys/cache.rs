@@ -77,6 +77,8 @@ async fn a_cache_outlasts_an_outage_a_compaction_and_a_restore() {
 
     // Blocking calls keep the cache from running until the changes are compacted.
     cluster.spawn(0);
+    let is_serving = |_| cluster.conclave(["tso"]).output().unwrap().status.success();
+    assert!((0..5).any(is_serving), "the server has not restarted");
     for line in ["kv del c/a", "kv put c/b 2", "kv put d 3", "compact"] {
         let ended = cluster.conclave(line.split(' ')).output().unwrap();
         assert!(ended.status.success(), "{ended:?}");
