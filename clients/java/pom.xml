@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>conclave</groupId>
   <artifactId>conclave-client</artifactId>
-  <version>0.1.7</version>
+  <version>0.2.0</version>
   <name>Conclave client</name>
   <description>Locks, elections, job queues and timestamps of a Conclave cluster</description>
   <licenses>
