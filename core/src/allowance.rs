@@ -66,7 +66,6 @@ impl Allowance {
     }
 
     /// The payloads that are not in a pack yet.
-    #[doc(hidden)]
     pub fn fresh_payload_bytes(self) -> u64 {
         (self.quota_bytes / 8).clamp(16 * MIB, 64 * MIB)
     }

@@ -38,7 +38,6 @@ impl<M: Machine> Answer<M> {
     ///
     /// The client may have missed that event, so the server can add the session's current grants
     /// and claims to its response.
-    #[doc(hidden)]
     pub fn has_news(&self) -> bool {
         // Programs build this struct and match on its body, so neither can gain a field.
         self.has_waited && matches!(self.body, AnswerBody::Renewed { .. })

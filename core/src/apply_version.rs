@@ -23,7 +23,6 @@
 pub const APPLY_VERSION: u32 = 6;
 
 /// The highest apply version that this binary supports.
-#[doc(hidden)]
 pub const APPLY_VERSION_LATEST: u32 = 10;
 
 /// The apply version of the first release, and the lowest that members accept.
@@ -102,75 +101,53 @@ pub const RATE_KEEPS_SPENT_TOKENS_SINCE: u32 = 6;
 
 /// Entries carry a ceiling, below which queues, counters and sequences share the space. Jobs can be
 /// redriven and rescheduled at the quota.
-#[doc(hidden)]
 pub const SHARED_SPACE_SINCE: u32 = 7;
 /// A dropped call cannot withdraw a grant whose key a call to etcd's services has joined.
-#[doc(hidden)]
 pub const JOINED_GRANTS_KEPT_SINCE: u32 = 7;
 /// A queue's groups can be unordered.
-#[doc(hidden)]
 pub const UNORDERED_GROUPS_SINCE: u32 = 7;
 /// A turn stays with its group, and a job that is replaced during a claim goes to the back.
-#[doc(hidden)]
 pub const GROUP_TURNS_SINCE: u32 = 7;
 /// Waiters learn how their batches ended, and can count dead jobs as finished.
-#[doc(hidden)]
 pub const BATCH_OUTCOMES_SINCE: u32 = 7;
 /// A purge deletes every job before those that hold it back. Cancelling spares completed jobs.
-#[doc(hidden)]
 pub const ORDERED_DELETES_SINCE: u32 = 7;
 /// A report can always evict enough results for its own, however many it has.
-#[doc(hidden)]
 pub const EVICTIONS_BY_SIZE_SINCE: u32 = 7;
 /// Candidates have priorities, leadership can be transferred, and slots exist.
-#[doc(hidden)]
 pub const SUCCESSION_SINCE: u32 = 7;
 /// The history limits every field, and keeps the events of busy sources from evicting others.
-#[doc(hidden)]
 pub const BUSY_SOURCES_SINCE: u32 = 7;
 /// The history records the time that a restore loses, transactions and revocations that delete
 /// several keys, who deletes a lock's key, missed runs,
 /// and the range of jobs in a purge or redrive.
-#[doc(hidden)]
 pub const HISTORY_GAPS_SINCE: u32 = 7;
 /// Entries carry limits for payloads, and the bodies and headers of new jobs become payloads.
-#[doc(hidden)]
 pub const PAYLOADS_SINCE: u32 = 7;
 
 /// Entries carry [marks](crate::space), and one threshold decides what may grow.
-#[doc(hidden)]
 pub const MARKS_SINCE: u32 = 8;
 /// When many timers are due, primitives and queues take turns.
 pub(crate) const TIMER_TURNS_SINCE: u32 = 8;
 /// Instances that fail get a penalty, which users and released names call the bench.
-#[doc(hidden)]
 pub const BENCH_SINCE: u32 = 8;
 /// Slots can be transferred and drained. Balancing takes the oldest grant, and a hash breaks ties.
-#[doc(hidden)]
 pub const SLOT_MOVES_SINCE: u32 = 8;
 /// The lock-delay of a leader that is forced out lasts its TTL, even above a minute.
-#[doc(hidden)]
 pub const FULL_LEADER_DELAY_SINCE: u32 = 8;
 /// A transfer to the current leader keeps it from being preempted.
-#[doc(hidden)]
 pub const CHOSEN_LEADERS_SINCE: u32 = 8;
 /// An acquire can have a minimum hold.
-#[doc(hidden)]
 pub const MINIMUM_HOLDS_SINCE: u32 = 8;
 /// Jobs are marked as suspects, and no worker gets two of those at once.
-#[doc(hidden)]
 pub const SUSPECTS_SINCE: u32 = 8;
 /// A session gets an event when one of its claims is ended by anything but its own report.
-#[doc(hidden)]
 pub const CLAIM_EVENTS_SINCE: u32 = 8;
 /// A delete can spare the jobs that were replaced after a search found them.
-#[doc(hidden)]
 pub const CHECKED_DELETES_SINCE: u32 = 8;
 /// Safe points, with pins and holds.
-#[doc(hidden)]
 pub const SAFE_POINTS_SINCE: u32 = 8;
 /// An operator can raise timestamps, and choose where a restore continues.
-#[doc(hidden)]
 pub const FLOORS_SINCE: u32 = 8;
 /// The entry of a membership change says what has changed, which the history then records.
 pub(crate) const MEMBER_EVENTS_SINCE: u32 = 8;
@@ -178,32 +155,23 @@ pub(crate) const MEMBER_EVENTS_SINCE: u32 = 8;
 /// Entries carry the marks of a majority of the disks, for data that would otherwise be lost.
 pub(crate) const MAJORITY_MARKS_SINCE: u32 = 9;
 /// The key of a sequence can be proposed without its value, if a disk has no room for it.
-#[doc(hidden)]
 pub const TRIMMED_SEQUENCES_SINCE: u32 = 9;
 /// Only a second failure penalizes an instance, and no instance gets more than twice its share.
-#[doc(hidden)]
 pub const PENALTY_LIMITS_SINCE: u32 = 9;
 /// The drain of an instance ends once that has been absent for a week.
-#[doc(hidden)]
 pub const DRAIN_EXPIRY_SINCE: u32 = 9;
 /// Each lost worker halves a suspect's limit, and a last attempt that was not lost alone is returned.
-#[doc(hidden)]
 pub const SUSPECT_LIMITS_SINCE: u32 = 9;
 /// A restore shortens minimum holds by the age of its snapshot.
 pub(crate) const RESTORED_HOLDS_SINCE: u32 = 9;
 /// Moving an existing pin forward needs no permission for its safe point.
-#[doc(hidden)]
 pub const FREE_PIN_MOVES_SINCE: u32 = 9;
 
 /// Jobs have progress, wall-clock times and a count of snoozes, and retained jobs have a summary.
-#[doc(hidden)]
 pub const JOB_STATUS_SINCE: u32 = 10;
 /// The backoff after an attempt's timeout is lengthened, differently for each job.
-#[doc(hidden)]
 pub const TIMEOUT_SPREAD_SINCE: u32 = 10;
 /// A group can have a rate, a pause and limits of its own.
-#[doc(hidden)]
 pub const GROUP_LIMITS_SINCE: u32 = 10;
 /// One take can name several queues.
-#[doc(hidden)]
 pub const SEVERAL_QUEUES_SINCE: u32 = 10;

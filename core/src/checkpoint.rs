@@ -22,17 +22,14 @@ mod store;
 mod writer;
 
 pub use self::fjall::FjallCheckpoints;
-#[expect(deprecated, reason = "part of 0.1.1")]
-pub use self::fjall::deprecated::OpenCheckpoint;
 pub use first::{Continuation, FirstCheckpoint};
 pub use records::{Invalid, Reader, Verifier, bodies, decode, encode, keyspace_record, records};
 pub use schedule::Schedule;
 pub use sim::SimCheckpoints;
-pub use start::{ReadError, RestoreError, choose, manifest, read, restore, restore_with, verify};
+pub use start::{ReadError, RestoreError, choose, manifest, read, restore, verify};
 pub use store::{CheckpointStore, Slot};
 pub use writer::{Done, Sink, WriteError, Writer, adopt, keep_two};
 
 pub use crate::state::{FrozenState, Part};
 
-#[doc(hidden)]
 pub use self::writer::{keep_only, make_room};

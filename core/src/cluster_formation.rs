@@ -167,7 +167,6 @@ impl Candidate {
 
     /// Whether a member with this view can belong to the cluster that the list means. Any other must
     /// count as silent in a round.
-    #[doc(hidden)]
     pub fn trusts(&self, view: &View) -> bool {
         let has_removed = |(cluster, node): &(u64, NodeId)| {
             *cluster == view.cluster && view.roster.removed.contains(node)

@@ -16,11 +16,9 @@ use std::{io, ops::Range, panic::RefUnwindSafe, sync::Arc};
 
 use rustix::io::Errno;
 
-#[doc(hidden)]
 pub use directory::OpenDirectory;
 pub use file::FileDisk;
 pub use sim::SimDisk;
-#[doc(hidden)]
 pub use volume::Volume;
 
 /// Reads a range of a named file, from any thread, while its [`Disk`] is in use. The range must have
@@ -28,7 +26,6 @@ pub use volume::Volume;
 pub type RangeReader = Box<dyn Fn(&str, Range<u64>) -> io::Result<Vec<u8>> + Send>;
 
 /// A [`RangeReader`] that several threads can use at once.
-#[doc(hidden)]
 pub type SharedReader =
     Arc<dyn Fn(&str, Range<u64>) -> io::Result<Vec<u8>> + Send + Sync + RefUnwindSafe>;
 
@@ -48,7 +45,6 @@ pub(crate) fn proves_loss(error: &io::Error) -> bool {
 }
 
 /// Whether a write failed for lack of space or inodes.
-#[doc(hidden)]
 pub fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded)
@@ -74,7 +70,6 @@ pub trait Disk {
     /// Removes a file.
     fn remove(&mut self, name: &str) -> io::Result<()>;
     /// Appends zeros to a file that ends at the start of the range, if possible without writing them.
-    #[doc(hidden)]
     fn extend(&mut self, name: &str, zeros: Range<u64>) -> io::Result<()> {
         self.write(
             name,
@@ -84,13 +79,10 @@ pub trait Disk {
     }
     /// Sets aside the space for a file to grow to this size, and for the next such file, as far as
     /// that is possible. A missing file may be created empty. No length or content changes.
-    #[doc(hidden)]
     fn reserve(&mut self, _name: &str, _bytes: u64) {}
     /// Frees the space that was reserved for a synced file and that it does not use.
-    #[doc(hidden)]
     fn release(&mut self, _name: &str) {}
     /// The free space at this moment, if that is known.
-    #[doc(hidden)]
     fn free_bytes(&self) -> Option<u64> {
         None
     }

@@ -19,7 +19,6 @@ use conclave_proto::internal::{
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-#[doc(hidden)]
 pub use conclave_proto::internal::HistoryRestore as Restore;
 pub use conclave_proto::internal::{
     HistoryEvent as Event, HistoryHolder as Holder, history_event::Subject,
@@ -40,7 +39,6 @@ use self::{
 use crate::{apply_version::BUSY_SOURCES_SINCE, ids::Revision, limits};
 
 /// The `tracing` target of the audit log.
-#[doc(hidden)]
 pub const AUDIT_TARGET: &str = "conclave::audit";
 /// Start times of grants per checkpoint record. A record is transferred whole, so a single one for
 /// all held locks could be far larger than `limits::CHECKPOINT_CHUNK_BYTES`.
@@ -86,13 +84,11 @@ impl Events {
 
     /// The same for one lock, election, queue, schedule, user or role, which keeps its events while
     /// busy ones lose theirs. The end of a scheduled job counts for its schedule, not its queue.
-    #[doc(hidden)]
     pub fn complete_since_ms_for(&self, category: Category, name: &[u8]) -> u64 {
         self.sections[category as usize].complete_since_ms(Some(Source::named(name)))
     }
 
     /// The intervals that restores have lost, oldest first.
-    #[doc(hidden)]
     pub fn restores(&self) -> Vec<Restore> {
         // Apply version 6 recorded only an event at the end.
         let first_ms = self.restores.first().map_or(u64::MAX, |it| it.until_ms);
@@ -125,7 +121,6 @@ impl History {
     }
 
     /// The same, but not before the last restore: others may have held the lock until then.
-    #[doc(hidden)]
     pub fn held_since_ms(&self, token: Revision) -> Option<u64> {
         let restored_ms = self.events.restores.last().map_or(0, |it| it.until_ms);
         self.grant_start_ms(token).map(|ms| ms.max(restored_ms))
@@ -252,7 +247,6 @@ impl History {
 }
 
 /// Cuts every text of an event to [`limits::HISTORY_TEXT_BYTES_MAX`].
-#[doc(hidden)]
 pub fn limit_fields(event: &mut Event) {
     limit_main_fields(event);
     cut(&mut event.address);

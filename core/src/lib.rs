@@ -1,12 +1,13 @@
-//! A replicated keyspace with sessions. It contains no primitives, gRPC or async code.
+//! A replicated keyspace with sessions. It contains no primitives, gRPC or async code. This crate is
+//! internal to Conclave, and any release may change it.
 //!
 //! In reading order:
 //! - [`ids`], [`limits`]: basic types and limits; [`page`]: pagination with bounded work;
-//!   [`dense`], `numbered`: compact ordered collections; [`allowance`]: how memory is divided;
-//!   `space`: how the quota is shared; `flow`: how the links are shared;
+//!   [`dense`], [`numbered`]: compact ordered collections; [`allowance`]: how memory is divided;
+//!   [`space`]: how the quota is shared; [`flow`]: how the links are shared;
 //! - [`replica`]: one member as a step function with effects, built on `consensus` (raft-rs),
 //!   `clock` (elapsed time) and `wall_clock` (wall-clock time). The leader issues timestamps
-//!   from an `oracle`;
+//!   from an [`oracle`];
 //! - [`state`]: the replicated state and how entries change it. It contains [`records`] (without
 //!   history), [`session`] and its [`requests`] (deduplication) and [`system`] (the rest), which
 //!   are re-exported here;
@@ -15,9 +16,9 @@
 //! - [`apply_version`]: the versions of the rules by which entries are applied;
 //! - [`history`]: past events, for people on call;
 //! - [`auth`]: users, roles and permissions; [`roster`]: the cluster configuration;
-//!   `cluster_formation`: how starting servers found or join a cluster;
+//!   [`cluster_formation`]: how starting servers found or join a cluster;
 //! - [`answer`]: responses; [`watch`]: events for watchers; [`browse`]: keys as a tree;
-//! - [`log`], [`disk`] and [`checkpoint`]: durable storage; `payloads`: job bodies on disk;
+//! - [`log`], [`disk`] and [`checkpoint`]: durable storage; [`payloads`]: job bodies on disk;
 //! - [`node`]: a replica with a clock and an inbox, for a thread to run;
 //! - [`plant`]: planted bugs, only in simulator builds.
 //!
@@ -34,13 +35,10 @@ pub mod auth;
 pub mod browse;
 pub mod checkpoint;
 mod clock;
-#[doc(hidden)]
 pub mod cluster_formation;
 mod consensus;
 pub mod dense;
-mod deprecated;
 pub mod disk;
-#[doc(hidden)]
 pub mod flow;
 mod frozen;
 pub mod history;
@@ -50,31 +48,16 @@ pub mod limits;
 pub mod log;
 pub mod machine;
 pub mod node;
-#[doc(hidden)]
 pub mod numbered;
-#[doc(hidden)]
 pub mod oracle;
 pub mod page;
-#[doc(hidden)]
 pub mod payloads;
 pub mod plant;
 pub mod replica;
 pub mod roster;
-#[doc(hidden)]
 pub mod space;
 pub mod state;
 mod wall_clock;
 pub mod watch;
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "part of 0.1.5")]
-pub use self::deprecated::formation;
-#[doc(hidden)]
-pub use self::space::DiskRoom;
-pub use self::{
-    apply_version::{
-        APPLY_VERSION, HISTORY_SINCE, LOCK_SETS_SINCE, PARTIES_SINCE,
-        RELEASE_WITHOUT_PERMISSION_SINCE as GIVING_UP_SINCE,
-    },
-    state::{records, requests, session, system},
-};
+pub use self::state::{records, requests, session, system};

@@ -102,23 +102,18 @@ pub const SLOT_JOINS_GATHERED_MS: u64 = 2_000;
 /// Repeated failures double an instance's penalty up to this, so that a repaired one returns within
 /// minutes. Failures are forgotten this long after the last one, or after its penalty. Changing it
 /// needs a new apply version.
-#[doc(hidden)]
 pub const BENCH_MS_MAX: u64 = 600_000;
 /// A drain outlasts its instance's last member by this long. That covers the repair of a host,
 /// while the names of deleted pods do not pile up. Changing it needs a new apply version.
-#[doc(hidden)]
 pub const DRAIN_KEPT_MS: u64 = 7 * 24 * 3_600_000;
 /// A suspect that has run for this long no longer keeps others from its worker. It may hang, or be
 /// waiting for the result of one of them. Changing it needs a new apply version.
-#[doc(hidden)]
 pub const SUSPECT_COUNTS_MS: u64 = 600_000;
 /// A job gets its last attempt back until it has run this often. By its tenth run, eight halvings
 /// have set it apart from 500 other jobs. Changing it needs a new apply version.
-#[doc(hidden)]
 pub const SUSPECT_RUNS_MAX: u32 = 10;
 /// The longest minimum hold of a lock. It covers a task that runs daily, and bounds how long a
 /// mistaken value blocks the lock.
-#[doc(hidden)]
 pub const AT_LEAST_MS_MAX: u64 = 24 * 3_600_000;
 
 /// Ended sessions whose end reason is retained, so that a returning client learns it. More would
@@ -258,7 +253,6 @@ pub const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 pub const APPEND_BYTES_MAX: u64 = 1 << 20;
 /// Bytes of messages that a peer connection sends at once; a heartbeat waits for one such frame.
 /// Appends are split to this size, but entries are not.
-#[doc(hidden)]
 pub const FRAME_BYTES: u64 = ENTRY_BYTES_MAX as u64;
 /// Appends in flight to one follower: enough to keep sending during a round trip. Each is a copy in
 /// memory, so fewer are allowed if it lacks more than [`BACKLOG_BYTES_MAX`].
@@ -328,11 +322,9 @@ pub const LIST_SESSIONS_MAX: usize = 1_000;
 /// Counters per list response, with the same trade-off as `LIST_SESSIONS_MAX`.
 pub const LIST_COUNTERS_MAX: usize = 1_000;
 /// Safe points, pins or holds per response, with the same trade-off as `LIST_SESSIONS_MAX`.
-#[doc(hidden)]
 pub const LIST_SAFE_POINTS_MAX: usize = 1_000;
 /// The pins of one safe point, and likewise its holds. It allows one for each process of a large
 /// fleet, but stops a client that leaks them. Changing it needs a new apply version.
-#[doc(hidden)]
 pub const PINS_MAX: usize = 10_000;
 /// Requests that wait for one counter. A single command may end all of them, so this bounds the
 /// work that it causes. Changing it needs a new apply version.
@@ -349,11 +341,9 @@ pub const COUNTER_WAITS_ENDED_MAX: usize = 256;
 /// labels it must fit in `JOBS_PUT_BYTES_MAX`.
 pub const JOB_BYTES_MAX: usize = 1 << 20;
 /// A body and headers up to this size stay in memory, where the rest of a job takes more anyway.
-#[doc(hidden)]
 pub const INLINE_BYTES_MAX: u32 = 256;
 /// By default, job bodies on disk may take this many times the quota. A job counts about 1 KB
 /// towards the quota, so both limits are reached together with bodies of about 8 KB.
-#[doc(hidden)]
 pub const QUEUE_DISK_QUOTAS: u64 = 8;
 /// Total bytes of the jobs in one put request: below the command size limit.
 pub const JOBS_PUT_BYTES_MAX: usize = 5 << 18;
@@ -371,11 +361,9 @@ pub const JOB_AWAITED_MAX: usize = 16;
 pub const JOB_RESULT_BYTES_MAX: usize = 64 << 10;
 /// Bytes of a job's progress: enough for a cursor and some counts, and little enough to be written
 /// to the log every second for each running job.
-#[doc(hidden)]
 pub const JOB_PROGRESS_BYTES_MAX: usize = 1_024;
 /// Bytes of its body that a retained job remembers. That shows the name of a task, which all clients
 /// write first, and the start of its arguments. Changing it needs a new apply version.
-#[doc(hidden)]
 pub const JOB_BODY_KEPT_BYTES: usize = 100;
 /// Retained jobs and results may use 1/n of the quota, so that finished work leaves most of it to
 /// waiting jobs and keys. Changing it needs a new apply version.
@@ -403,15 +391,12 @@ pub const LIST_BYTES_MAX: usize = 3 << 20;
 /// then count about 5 MB towards the quota. Changing it needs a new apply version.
 pub const QUEUE_WAITS_MAX: usize = 10_000;
 /// Queues that one take may name. Each member visits all of them when its wait begins and ends.
-#[doc(hidden)]
 pub const TAKE_QUEUES_MAX: usize = 100;
 /// The shortest snooze of a group, so that a date in the past causes no busy loop. Changing it needs
 /// a new apply version.
-#[doc(hidden)]
 pub const GROUP_SNOOZE_MS_MIN: u64 = 1_000;
 /// The longest one, so that a date which is mistaken for seconds stops a group for only a day.
 /// Changing it needs a new apply version.
-#[doc(hidden)]
 pub const GROUP_SNOOZE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 /// Jobs that one request enqueues, claims or lists. A large batch amortizes the commit, but is
 /// handled in one step of the event loop. Changing it needs a new apply version.

@@ -205,12 +205,7 @@ impl<D: Disk> Log<D> {
     /// Durably creates the log for a new data directory, cleaning up after an interrupted `create`.
     ///
     /// Fails with [`LogError::Exists`] if there is already a log.
-    pub fn create(disk: D, identity: Identity, membership: Membership) -> Result<Self, LogError> {
-        Self::create_with(disk, Layout::default(), identity, membership)
-    }
-
-    /// Like [`Log::create`], with a custom segment layout.
-    pub fn create_with(
+    pub fn create(
         mut disk: D,
         layout: Layout,
         identity: Identity,
@@ -262,22 +257,18 @@ impl<D: Disk> Log<D> {
         Ok(log)
     }
 
-    /// Opens a log. Returns `None` if there is none, or only an interrupted [`Log::create`].
+    /// Opens a log, whose new segments get this layout. Returns `None` if there is none, or only an
+    /// interrupted [`Log::create`].
     ///
     /// Recovers everything that was synced. A suffix of the unsynced batches may be lost, but never
     /// part of a batch. Recovered data is durable on return. If the files cannot be the result of a
     /// crash, this fails without changing them.
-    pub fn open(disk: D) -> Result<Option<(Self, Recovered)>, LogError> {
-        Self::open_with(disk, Layout::default())
-    }
-
-    /// Like [`Log::open`], with a custom layout for new segments.
-    pub fn open_with(disk: D, layout: Layout) -> Result<Option<(Self, Recovered)>, LogError> {
+    pub fn open(disk: D, layout: Layout) -> Result<Option<(Self, Recovered)>, LogError> {
         let opened = Self::recover(disk, layout, Keep::All)?;
         Ok(opened.map(|(log, recovered, _)| (log, recovered)))
     }
 
-    /// Like [`Log::open_with`], but needs only the memory of two segments: the committed entries
+    /// Like [`Log::open`], but needs only the memory of two segments: the committed entries
     /// stay on disk, and [`Recovered`] begins after them.
     pub fn open_lazily(
         disk: D,
@@ -395,7 +386,6 @@ impl<D: Disk> Log<D> {
     }
 
     /// The size of the segments before the current one, which compaction can delete.
-    #[doc(hidden)]
     pub fn old_bytes(&self) -> u64 {
         self.older.iter().map(|segment| segment.length).sum()
     }

@@ -214,7 +214,6 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
 
     /// Runs just before a session ends. Its writes, and the timers that they make due at 0, take
     /// revisions of their own.
-    #[doc(hidden)]
     fn before_end(&self, _context: &mut Context<'_>, _session: SessionId, _reason: EndReason) {}
 
     /// The new value of a key that outlives its session and becomes unbound. `None` deletes it.
@@ -227,7 +226,6 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
 
     /// The same for all records of a session, by key. Core calls only this, so that a new value can
     /// depend on what else the session held.
-    #[doc(hidden)]
     fn outliving_records(&self, state: View<'_>, session: SessionId) -> BTreeMap<Bytes, Bytes> {
         let records = state.records.of_session(session);
         let value = |it: &Record| Some((it.key.clone(), self.record_outlives(it, state.system)?));
@@ -239,7 +237,6 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     fn withdraw(&self, context: &mut Context<'_>, session: SessionId, ends: &dyn Fn(u64) -> bool);
 
     /// Runs at the end of a restore. Log time has stood still for the age of the snapshot.
-    #[doc(hidden)]
     fn after_restore(&self, _context: &mut Context<'_>, _age_ms: u64) {}
 
     // Queries.
@@ -303,14 +300,12 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
 
     /// What rewriting or deleting these records costs the index beyond the usual, in changes of keys.
     /// It decides when an entry [is busy](Context::is_busy), so it must be deterministic.
-    #[doc(hidden)]
     fn extra_work<'a>(&self, _records: impl Iterator<Item = &'a Record>) -> usize {
         0
     }
 
     /// Whether this encoded command may have a [`Machine::reach`] even if it is short. Only such
     /// short commands are decoded to find out.
-    #[doc(hidden)]
     fn may_reach_far(_command: &[u8]) -> bool {
         false
     }
@@ -328,7 +323,6 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     }
 
     /// The flow in which a command waits, given the one that follows from the command alone.
-    #[doc(hidden)]
     fn resolve_flow(&self, flow: Flow) -> Flow {
         flow
     }
@@ -336,20 +330,17 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     // Space.
 
     /// What the index knows about the machine's size.
-    #[doc(hidden)]
     fn footprint(&self) -> Footprint {
         Footprint::default()
     }
 
     /// The payloads that the records refer to.
-    #[doc(hidden)]
     fn payloads(&self, _records: &Records) -> Live {
         Live::default()
     }
 
     /// The command without the data that the disks are [expected to reject](Forecast), if it has any.
     /// Applying that must never store anything incomplete.
-    #[doc(hidden)]
     fn trim(&self, _state: View<'_>, _command: &Bytes, _forecast: &Forecast) -> Option<Bytes> {
         None
     }
@@ -480,7 +471,6 @@ pub struct View<'a> {
 
 impl View<'_> {
     /// The size of the state, as the quota counts it.
-    #[doc(hidden)]
     #[inline]
     pub fn bytes(&self) -> u64 {
         self.keyspace.bytes() + self.records.bytes() + self.sessions.bytes()
@@ -577,46 +567,39 @@ impl<'a> Context<'a> {
     }
 
     /// The rules for space, and its use before this command.
-    #[doc(hidden)]
     #[inline(always)]
     pub fn rules(&self) -> Rules<'_> {
         Rules::of(&self.state, &self.footprint)
     }
 
     /// Declares at which mark core rejects this command, unless it only deletes.
-    #[doc(hidden)]
     pub fn stops_with(&mut self, tier: Tier) {
         self.staged.tier = tier;
     }
 
     /// Counts the timers of this entry, once so many have fired that the rest should take turns.
     /// [`Machine::fire`] may then run any due timer, unless one is due at 0.
-    #[doc(hidden)]
     pub fn timer_turn(&self) -> Option<usize> {
         self.state.system.timer_turn
     }
 
     /// Declares that the command adds these bytes. Core rejects it if the consumer may not grow.
-    #[doc(hidden)]
     pub fn needs_space(&mut self, consumer: Consumer, bytes: u64) {
         self.staged.lacks_space |= !self.rules().admits_other(consumer, bytes);
     }
 
     /// Has core reject the command for lack of space.
-    #[doc(hidden)]
     pub fn reject_for_space(&mut self) {
         self.staged.lacks_space = true;
     }
 
     /// The use of the disk before this command.
-    #[doc(hidden)]
     #[inline]
     pub fn disk_room(&self) -> DiskRoom {
         DiskRoom::new(self.state.system.queue_disk, self.footprint.payload_bytes)
     }
 
     /// Stores a payload if the command succeeds. It must also write a record that refers to it.
-    #[doc(hidden)]
     pub fn keep_payload(&mut self, payload: Payload) {
         self.staged.payloads.push(payload);
     }

@@ -14,7 +14,6 @@
 
 mod backlog;
 mod checkpoints;
-mod deprecated;
 mod disk_monitor;
 mod handle;
 mod health;
@@ -41,7 +40,6 @@ use std::{
 use conclave_proto::internal::PeerMessage;
 use rustix::time::{ClockId, clock_gettime};
 
-#[doc(hidden)]
 pub use self::health::Health;
 use self::{
     checkpoints::Checkpoints,
@@ -57,7 +55,7 @@ use self::{
 pub use self::{
     handle::{Handle, Sent},
     inbox::{ClientCommand, Request},
-    responders::{TimedResponder, Timing},
+    responders::{Responder, Timing},
     save::{Save, Saved},
 };
 use crate::{
@@ -69,9 +67,7 @@ use crate::{
     log::{Batch, Evicted, Log, LogError, Recovered},
     machine::Machine,
     payloads::Store,
-    replica::{
-        Answer, Config, Failure, Fatal, Fetch, Finished, Input, Now, Replica, Role, SessionEvent,
-    },
+    replica::{Config, Failure, Fatal, Fetch, Finished, Input, Now, Replica, Role, SessionEvent},
     roster::Roster,
     state::State,
     watch,
@@ -80,9 +76,6 @@ use crate::{
 /// How often a waiting node checks whether the checkpoint writer has room. Short, since the writer
 /// idles once it has emptied its queue.
 const WRITER_POLL_INTERVAL: Duration = Duration::from_millis(2);
-
-/// Called once, on the node's thread, with the outcome of a request. Must not block.
-pub type Responder<M> = Box<dyn FnOnce(Result<Answer<M>, Failure>) + Send>;
 
 /// Called on the node's thread with the applied state and the current log time; see
 /// [`Handle::inspect`].
@@ -189,7 +182,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
     let now = now();
     let node = Node {
         election_us: config.election_ms * 1_000,
-        replica: Replica::bounded(config, allowance, evicted, recovered, state, now),
+        replica: Replica::new(config, allowance, evicted, recovered, state, now),
         packer: None,
         disk_monitor: None,
         log_keeper: LogKeeper::new(log, now.boot_us),
@@ -438,7 +431,6 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
     /// Keeps job bodies in this store, whose files are in `directory`. As the leader, this member
     /// lets them take `limit_bytes`; with 0, new jobs stay in memory. Also measures the disks from now
     /// on. Fails if a thread cannot be started.
-    #[doc(hidden)]
     pub fn keep_payloads(
         &mut self,
         store: Arc<Store>,
@@ -473,7 +465,6 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     /// Makes [`Stores::checkpoint_every`] a minimum, which a large state raises. Also makes the
     /// log bytes between checkpoints follow the size of its segments.
-    #[doc(hidden)]
     pub fn scale_checkpoint_interval(&mut self) {
         self.checkpoints
             .scale_interval(self.log_keeper.segment_bytes());

@@ -36,9 +36,6 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(crate) use self::intake::{Intake, SealPolicy};
-// Releases up to 0.1.5 had it here.
-pub use crate::DiskRoom;
-
 pub use self::{
     intake::Cut,
     pack::{name as pack_name, number as pack_number},

@@ -34,27 +34,15 @@ macro_rules! planted {
 pub const ENABLED: bool = cfg!(feature = "plants");
 
 macro_rules! plants {
-    (
-        $($Old:ident $old_name:literal $old_seed:literal,)*;
-        $($New:ident $new_name:literal $new_seed:literal,)*
-    ) => {
+    ($($Bug:ident $name:literal $seed:literal,)*) => {
         /// A planted bug.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum Bug {
-            $(#[doc = $old_name] $Old,)*
-            $(#[doc = $new_name] $New,)*
-        }
-
-        /// The planted bugs of 0.1.2, whose programs may match on all of them; see [`Bug`].
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Plant {
-            $(#[doc = $old_name] $Old,)*
+            $(#[doc = $name] $Bug,)*
         }
 
         /// The name of each [`Bug`], and the seed that the search for it tries first.
-        pub const PLANTED: &[(&str, u64)] =
-            &[$(($old_name, $old_seed),)* $(($new_name, $new_seed),)*];
+        pub const PLANTED: &[(&str, u64)] = &[$(($name, $seed),)*];
     };
 }
 
@@ -81,14 +69,6 @@ impl Bug {
     }
 }
 
-impl Plant {
-    /// See [`Bug::is_chosen`].
-    pub fn is_chosen(self) -> bool {
-        CHOSEN.load(Ordering::Relaxed) == self as usize
-    }
-}
-
-// New bugs go after the semicolon.
 plants! {
     AckBeforeFsync "ack-before-fsync" 4,
     ReuseReadContext "reuse-read-context" 8,
@@ -152,7 +132,6 @@ plants! {
     CountARemovedVoter "count-a-removed-voter" 1,
     CountALearner "count-a-learner" 2,
     ChangeMembersBeforeTheCommit "change-members-before-the-commit" 20,
-    ;
     ReadOverwrittenEntries "read-overwritten-entries" 2,
     IgnoreASlowDisk "ignore-a-slow-disk" 2,
     OvertakeADeadJob "overtake-a-dead-job" 1,
@@ -273,7 +252,6 @@ plants! {
 }
 
 /// The planted bugs of payloads.
-#[doc(hidden)]
 pub const OF_PAYLOADS: &[&str] = &[
     "checkpoint-before-the-packs",
     "seal-nothing-at-a-checkpoint",

@@ -130,15 +130,9 @@ impl<M: Machine> Replica<M> {
     /// a log that continues it. Without a state, the member only votes and stores the log until it
     /// has fetched one from the leader.
     ///
-    /// The whole log stays in memory until it is compacted; see [`Replica::bounded`].
-    pub fn new(config: Config, recovered: Recovered, state: Option<State<M>>, now: Now) -> Self {
-        let allowance = Allowance::default().with_log_cache(u64::MAX);
-        Self::bounded(config, allowance, Evicted::default(), recovered, state, now)
-    }
-
-    /// Like [`Replica::new`], but keeps only a cache of the log in memory. The driver must serve
-    /// [`Replica::take_log_reads`]. The entries of `recovered` follow the `evicted` ones.
-    pub fn bounded(
+    /// The entries of `recovered` follow the `evicted` ones. Only a cache of the log is in memory,
+    /// so the driver must serve [`Replica::take_log_reads`].
+    pub fn new(
         config: Config,
         allowance: Allowance,
         evicted: Evicted,

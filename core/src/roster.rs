@@ -79,13 +79,11 @@ impl Roster {
     }
 
     /// Whether a majority of the voters satisfies `among`.
-    #[doc(hidden)]
     pub fn has_majority(&self, among: impl Fn(NodeId) -> bool) -> bool {
         2 * self.voters().filter(|voter| among(*voter)).count() > self.voters().count()
     }
 
     /// The next configuration after an operator's change.
-    #[doc(hidden)]
     pub fn changed(&self, node: NodeId, change: &Change) -> Result<Self, Refusal> {
         let member = || self.seats.get(&node).ok_or(Refusal::NotFound);
         match change {
@@ -109,7 +107,6 @@ impl Roster {
     }
 
     /// The next configuration, with one member changed or added.
-    #[doc(hidden)]
     pub fn with(&self, node: NodeId, change: impl FnOnce(&mut Seat)) -> Self {
         let mut next = self.next();
         change(next.seats.entry(node).or_default());

@@ -13,7 +13,6 @@
 mod access;
 mod dedup;
 mod deletions;
-mod deprecated;
 mod frozen;
 mod legacy;
 pub(crate) mod query;
@@ -58,7 +57,6 @@ use crate::{
 
 pub use self::{
     deletions::{deletes_keys, describe_deleted},
-    deprecated::deletes_range,
     frozen::{FrozenState, Part},
     recorded::describe_range,
     restored::{LARGE_REVISIONS_FROM, revisions_ahead_ms},
@@ -460,13 +458,11 @@ impl<M: Machine> State<M> {
     }
 
     /// The payloads that the last entry has created. The state does not keep them.
-    #[doc(hidden)]
     pub fn take_payloads(&mut self) -> Vec<Payload> {
         self.created.0.take().unwrap_or_default()
     }
 
     /// The payloads that the records refer to.
-    #[doc(hidden)]
     pub fn payloads(&self) -> Live {
         self.machine.payloads(&self.records)
     }
@@ -502,13 +498,11 @@ impl<M: Machine> State<M> {
     /// Makes applying end even if corrupt records keep a timer due for ever: from now on, at most
     /// `count` timers fire as follow-ups, and further ones stay due. Only for a trial whose result
     /// is discarded, since a member with a limit could diverge from the others.
-    #[doc(hidden)]
     pub fn limit_follow_ups(&mut self, count: usize) {
         self.follow_ups_left = InProgress(Some(count));
     }
 
     /// Whether the limit of [`State::limit_follow_ups`] has not been reached.
-    #[doc(hidden)]
     pub fn has_follow_ups_left(&self) -> bool {
         self.follow_ups_left.0 != Some(0)
     }

@@ -154,7 +154,6 @@ pub struct Load {
 
 /// The use of the buffer that all streams share; see [`Hub::limit_shared`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SharedBuffer {
     /// The bytes in it.
     pub bytes: u64,

@@ -37,7 +37,7 @@ fn seeds() -> Vec<Vec<u8>> {
         voters: vec![NodeId(1), NodeId(3)],
     };
     let disk = SimDisk::new();
-    let mut log = Log::create_with(disk.clone(), TINY, identity, membership.clone()).unwrap();
+    let mut log = Log::create(disk.clone(), TINY, identity, membership.clone()).unwrap();
     let steps = [1, 2, 3, 3, 4, 5, 6, 7, 20, 21, 22, 23, 24, 25].map(|index| {
         let batch = Batch {
             hard_state: Some(HardState {
@@ -87,7 +87,7 @@ fn check(input: &[u8]) {
     }
     disk.sync_directory().unwrap();
     let original = disk.fork();
-    let Ok(Some((log, recovered))) = Log::open_with(disk.clone(), TINY) else {
+    let Ok(Some((log, recovered))) = Log::open(disk.clone(), TINY) else {
         return assert_eq!(files(&disk), files(&original));
     };
     assert_eq!(
@@ -139,5 +139,5 @@ fn check_write(mut log: Log<SimDisk>, mut disk: SimDisk, mut expected: Recovered
         expected.entries.push(entry(next));
     }
     disk.crash(&mut || false);
-    assert_eq!(Log::open_with(disk, TINY).unwrap().unwrap().1, expected);
+    assert_eq!(Log::open(disk, TINY).unwrap().unwrap().1, expected);
 }

@@ -15,10 +15,7 @@ use conclave_fuzz::{Caps, join, split, target};
 use conclave_proto::internal::{
     Command, Forward, LoadRequest, PeerFrame, PeerMessage, SeatRequest, peer_message::Message,
 };
-use conclave_server::{
-    Options,
-    fuzzing::{PeerPort, read_presence, write_presence},
-};
+use conclave_server::{options::Options, fuzzing::{PeerPort, read_presence, write_presence}};
 use prost::Message as _;
 use tempfile::TempDir;
 use tokio::{

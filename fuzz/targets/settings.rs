@@ -18,7 +18,7 @@ use std::{ffi::OsString, fs, os::unix::ffi::OsStringExt as _, sync::LazyLock};
 
 use clap::Parser;
 use conclave_fuzz::{join, seeds, split, target};
-use conclave_server::{Options, options::parse_member};
+use conclave_server::options::{Options, parse_member};
 use tempfile::NamedTempFile;
 
 use crate::cli::{

@@ -6,7 +6,6 @@ use conclave_client::LossReason;
 
 /// A failure of the relay. No message contains the URL.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The URL, or a file that it names, cannot be used.
     #[error("cannot use the URL of PostgreSQL: {0}")]

@@ -1,5 +1,5 @@
-//! Jobs and fences inside a PostgreSQL transaction. This crate is the implementation of
-//! `conclave postgres`, and has no stable interface of its own.
+//! Jobs and fences inside a PostgreSQL transaction. This crate implements `conclave postgres`. It is
+//! internal to Conclave, and any release may change it.
 //!
 //! A put cannot be part of a database's transaction. So an application calls the SQL function
 //! `conclave.enqueue`, which inserts a row into a table, the outbox, and a relay turns each

@@ -56,20 +56,14 @@ struct State {
 
 impl Relay {
     /// How long a connection to the database is used, and so how soon a new URL takes effect.
-    #[doc(hidden)]
     pub const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
 
-    /// Relays or stands by until `stop` resolves, and then frees the lock.
+    /// Relays or stands by until `stop` resolves, and then frees the lock. Each connection to the
+    /// database is used for `lifetime`.
     ///
     /// # Errors
     /// If a setting is wrong at the start. Outages, and all later failures, are logged and retried.
-    pub async fn run(self, stop: impl Future) -> Result<(), Error> {
-        self.run_with(Self::CONNECTION_LIFETIME, stop).await
-    }
-
-    /// Like [`Relay::run`], with another lifetime for the connections to the database.
-    #[doc(hidden)]
-    pub async fn run_with(self, lifetime: Duration, stop: impl Future) -> Result<(), Error> {
+    pub async fn run(self, lifetime: Duration, stop: impl Future) -> Result<(), Error> {
         let mut state = State::default();
         let metrics = Metrics::default();
         let serve = async {

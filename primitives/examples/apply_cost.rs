@@ -16,7 +16,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{self, Response::Replied},
+    contention::{self},
     coordinator::{self, Reply},
     queue,
 };
@@ -280,7 +280,7 @@ fn claims(reply: &Reply, count: usize) -> Vec<JobClaim> {
 
 fn token(reply: &Reply) -> u64 {
     match reply {
-        Reply::Contention(Replied(contention::Reply::Granted { token, .. })) => *token,
+        Reply::Contention(contention::Reply::Granted { token, .. }) => *token,
         other => panic!("no grant: {other:?}"),
     }
 }

@@ -32,7 +32,6 @@ mod mode;
 pub mod mutex;
 pub mod observer;
 mod penalty;
-mod results;
 mod rules;
 mod sets;
 pub mod shared;
@@ -63,7 +62,7 @@ use conclave_core::{
 };
 use conclave_proto::internal::{Guard, Request, kept_answer, primitive_command};
 
-#[doc(hidden)]
+use self::slots::InvalidJoin;
 pub use self::{census::Census, penalty::Bench, value::is_forced_out};
 pub use self::{
     contenders::Contenders,
@@ -72,9 +71,9 @@ pub use self::{
     election::{ElectionInfo, Leader},
     listing::{Contender, LockInfo},
     mode::{Mode, validate_locks},
-    results::{Error, Notice, Response, StepDown},
     rules::{Grant, Held, LossReason, Note, Waiting},
     sets::Standing,
+    succession::StepDown,
     transfer::{Obstacle, Transfer},
     value::is_lock_delay,
 };
@@ -88,8 +87,8 @@ use crate::{
 
 pub use primitive_command::Contention as Command;
 
-type Executed = machine::Executed<Response, Note>;
-type Settled = machine::Settled<Response, Error, Notice>;
+type Executed = machine::Executed<Reply, Note>;
+type Settled = machine::Settled<Reply, Rejection, Event>;
 
 /// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,6 +114,12 @@ pub enum Reply {
     Proclaimed,
     /// The leader resigned.
     Resigned,
+    /// A transfer was accepted.
+    Transferring(Transfer),
+    /// A member of slots was added.
+    Joined,
+    /// A member of slots is gone or is draining, or a value was drained or resumed.
+    Left,
 }
 
 /// The result of a command that changed nothing, or of a wait that ended without a grant.
@@ -154,6 +159,26 @@ pub enum Rejection {
     TooManyShared,
     /// The grant is shared, and the guard requires an exclusive one.
     NotExclusive,
+    /// Sorting the election would involve more than `limits::RANKED_CANDIDATES_MAX` candidates.
+    TooManyCandidates,
+    /// A transfer or a drain cannot start.
+    NoTransfer(Obstacle),
+    /// A member cannot join slots.
+    InvalidJoin(InvalidJoin),
+    /// The other members of the slots have this count.
+    OtherCount(u32),
+}
+
+impl From<Obstacle> for Rejection {
+    fn from(obstacle: Obstacle) -> Self {
+        Self::NoTransfer(obstacle)
+    }
+}
+
+impl From<InvalidJoin> for Rejection {
+    fn from(invalid: InvalidJoin) -> Self {
+        Self::InvalidJoin(invalid)
+    }
 }
 
 impl From<Invalid> for Rejection {
@@ -172,6 +197,20 @@ pub enum Event {
         /// Why it ended.
         reason: LossReason,
     },
+    /// A leader or the owner of a slot should resign.
+    StepDown(StepDown),
+    /// A member owns another slot.
+    SlotGranted(Grant),
+}
+
+impl Event {
+    /// The lock or election that it is about.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::GrantLost { grant, .. } | Self::SlotGranted(grant) => &grant.lock,
+            Self::StepDown(request) => &request.name,
+        }
+    }
 }
 
 /// A read-only request.
@@ -278,11 +317,11 @@ impl Contenders {
 
 impl Primitive for Contenders {
     type Command = Command;
-    type Reply = Response;
-    type Rejection = Error;
+    type Reply = Reply;
+    type Rejection = Rejection;
     type Kept = kept_answer::Contention;
     type Note = Note;
-    type Event = Notice;
+    type Event = Event;
 
     fn rebuild(keyspace: &Keyspace, records: &Records) -> Self {
         Self::rebuild(keyspace, records)
@@ -355,15 +394,15 @@ impl Primitive for Contenders {
         Some((SessionId(session), request?))
     }
 
-    fn keep(response: Result<&Response, &Error>) -> kept_answer::Contention {
+    fn keep(response: Result<&Reply, &Rejection>) -> kept_answer::Contention {
         stored_response::keep(response)
     }
 
-    fn recall(kept: kept_answer::Contention) -> Option<Result<Response, Error>> {
+    fn recall(kept: kept_answer::Contention) -> Option<Result<Reply, Rejection>> {
         stored_response::recall(kept)
     }
 
-    fn execute(&self, context: &mut Context<'_>, command: Command) -> Result<Executed, Error> {
+    fn execute(&self, context: &mut Context<'_>, command: Command) -> Result<Executed, Rejection> {
         let needs_sequence = match &command {
             Command::LockAcquire(it) => is_sequence(context, &it.name),
             Command::LockAcquireSet(it) => it.locks.iter().any(|it| is_sequence(context, &it.name)),
@@ -657,6 +696,22 @@ impl Rejection {
                 "TOO_MANY_WAITS",
                 "the lock has too many shared holders and waiters",
             ),
+            Self::TooManyCandidates => Described::new(
+                Kind::ResourceExhausted,
+                "TOO_MANY_CANDIDATES",
+                format!(
+                    "priorities, and transfers to a named candidate, allow at most {} candidates",
+                    limits::RANKED_CANDIDATES_MAX
+                ),
+            ),
+            Self::NoTransfer(obstacle) => obstacle.describe(),
+            Self::InvalidJoin(invalid) => invalid.describe(),
+            Self::OtherCount(count) => Described::new(
+                Kind::InvalidArgument,
+                "INVALID_COUNT",
+                format!("the other members have {count} slots; stop them all to change the count"),
+            )
+            .with("count", count),
             Self::NotExclusive => described(
                 Kind::FailedPrecondition,
                 "NOT_HOLDER",

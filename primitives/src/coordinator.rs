@@ -1,8 +1,4 @@
-//! The machine that the server runs: all primitives, with types that can grow.
-//!
-//! This is the one place to register a primitive or a query. A primitive's own enums are released
-//! and exhaustive. So are the types in the variants here. To add a reply, rejection or event to a
-//! primitive that has no non-exhaustive wrapper such as [`queue::Error`], add a variant here.
+//! The machine that the server runs. This is the one place to register a primitive or a query.
 
 mod combine;
 mod wire;
@@ -23,7 +19,6 @@ use conclave_core::{
 use conclave_proto::internal::{self, Guard, Request};
 pub use wire::command;
 
-#[doc(hidden)]
 pub use crate::contention::history::GrantScope;
 use crate::{
     barrier, contention, counter,
@@ -35,12 +30,12 @@ use crate::{
 
 combine::combine! {
     primitives {
-        Contention(contenders: contention::Contenders) sends contention::Notice,
-        Counter(counters: counter::Counters) sends counter::Event,
-        Queue(queues: queue::Queues) sends queue::Event,
-        Sequence(sequences: sequence::Sequences) sends sequence::Nothing,
-        Barrier(barriers: barrier::Barriers) sends barrier::Event,
-        SafePoint(safe_points: safe_point::SafePoints) sends safe_point::Event,
+        Contention(contenders: contention::Contenders),
+        Counter(counters: counter::Counters),
+        Queue(queues: queue::Queues),
+        Sequence(sequences: sequence::Sequences),
+        Barrier(barriers: barrier::Barriers),
+        SafePoint(safe_points: safe_point::SafePoints),
     }
     queries {
         Contention(contention::Query) in contenders: contention::Contenders,
@@ -65,7 +60,6 @@ wire::schema! {
 
 impl Coordinator {
     /// An ordinary key that blocks this lock or election, if the reader may see it. Bounded work.
-    #[doc(hidden)]
     pub fn blocking_key(&self, view: View<'_>, name: &str) -> Option<Bytes> {
         read_keys(&view.reader, name).ok()?;
         let lock = Bytes::copy_from_slice(name.as_bytes());
@@ -87,7 +81,6 @@ impl Coordinator {
 
     /// The same for a scope, without checking permissions. Each item takes bounded work; it is
     /// `None` for a key that is no grant.
-    #[doc(hidden)]
     pub fn grants<'a>(
         &'a self,
         view: View<'a>,
@@ -98,13 +91,11 @@ impl Coordinator {
 
     /// Adds a bounded number of the names after `after` to `census`, without checking permissions.
     /// Returns where to continue, if there may be more.
-    #[doc(hidden)]
     pub fn count_held(&self, census: &mut contention::Census, after: Bytes) -> Option<Bytes> {
         self.contenders.count_held(census, after)
     }
 
     /// The queue of a job that still exists. It does not check permissions.
-    #[doc(hidden)]
     pub fn queue_of(&self, job: queue::JobNumber) -> Option<&str> {
         self.queues.queue_of(job)
     }
@@ -117,16 +108,6 @@ impl Coordinator {
             _ => false,
         };
         has_changed.then(|| wire::encode(whole))
-    }
-}
-
-#[doc(hidden)]
-impl From<queue::Notice> for Event {
-    fn from(notice: queue::Notice) -> Self {
-        match notice {
-            queue::Notice::Changed(event) => Self::Queue(event),
-            queue::Notice::ClaimEnded(claim, end) => Self::ClaimEnded(claim, end),
-        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The primitives of Conclave (locks, elections, counters, barriers, job queues, sequences) as
-//! deterministic procedures on the replicated keyspace and on records without history.
+//! deterministic procedures on the replicated keyspace and on records without history. This crate is
+//! internal to Conclave, and any release may change it.
 //!
 //! In reading order:
 //!
@@ -13,11 +14,10 @@
 //! - [`barrier`]: barriers that release their parties together;
 //! - [`queue`]: job queues;
 //! - [`sequence`]: sequentially numbered keys;
-//! - `safe_point`: the timestamps below which a store may delete old versions;
+//! - [`safe_point`]: the timestamps below which a store may delete old versions;
 //! - [`described`]: rejections as reported to clients;
 //! - `visibility`: what a user may see of the history;
-//! - [`coordinator`]: all primitives as one machine, and the encoding of its commands;
-//! - `released`: [`Primitives`], the same machine with the types of release 0.1.3.
+//! - [`coordinator`]: all primitives as one machine, and the encoding of its commands.
 //!
 //! [`Coordinator`] is the [`Machine`](conclave_core::machine::Machine) that core replicates. Its
 //! only state is indexes derived from keys and records. It uses no clock, network or disk.
@@ -32,8 +32,6 @@ pub mod name;
 mod permissions;
 mod primitive;
 pub mod queue;
-mod released;
-#[doc(hidden)]
 pub mod safe_point;
 pub mod sequence;
 mod visibility;
@@ -49,9 +47,6 @@ pub use coordinator::Coordinator;
 pub use invariant::invariant_failures;
 pub use name::Invalid;
 pub use permissions::see_grants;
-pub use released::{
-    Command, Event, Guarded, Note, Primitives, Query, QueryResult, Rejection, Reply, command,
-};
 pub use visibility::visible_part;
 
 /// Whether a primitive could have written this record. Primitives trust their records and panic on
@@ -67,14 +62,12 @@ pub fn is_well_formed(record: &Record) -> bool {
 
 /// Whether [well-formed](is_well_formed) records agree with each other, as far as applying relies
 /// on that.
-#[doc(hidden)]
 pub fn are_consistent(records: &Records) -> bool {
     queue::are_consistent(records)
 }
 
 /// The same for keys. A contender's campaign is looked up by its create revision, so each companion
 /// key must share that revision with its candidate, and with no other contender.
-#[doc(hidden)]
 pub fn are_keys_consistent(keyspace: &Keyspace) -> bool {
     let all = KeyRange::prefix(b"");
     let candidate = |it: &Record| Some((it.create_revision, name::candidate_of(&it.key)?));

@@ -44,7 +44,6 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
 
     /// The flow of a command that carries users' data, however little. Other commands are limited
     /// only if they are large.
-    #[doc(hidden)]
     fn flow(_command: &Self::Command) -> Option<Flow> {
         None
     }
@@ -128,7 +127,6 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     fn may_be_awaited(place: &WaiterId) -> bool;
 
     /// Runs just before a session ends.
-    #[doc(hidden)]
     fn before_end(&self, _context: &mut Context<'_>, _session: SessionId, _reason: EndReason) {}
 
     /// The new value of a key that outlives its session; `None` deletes the key.

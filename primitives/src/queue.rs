@@ -47,16 +47,15 @@ mod calendar;
 mod commands;
 mod conflict;
 mod cost;
-mod error;
 mod group_record;
 mod history;
 mod index;
 mod legacy;
-#[doc(hidden)]
 pub mod payload;
 mod per_queue;
 mod queries;
 mod rate;
+mod shortage;
 mod space;
 mod status;
 mod stored;
@@ -88,19 +87,18 @@ use conclave_proto::internal::{
     queue_command::Command,
 };
 
-pub(crate) use self::{
-    announcements::claims_of,
-    stored::{are_consistent, is_well_formed},
-};
-#[doc(hidden)]
 pub use self::{
-    announcements::{ClaimEnd, Notice},
+    announcements::ClaimEnd,
     commands::reports::snooze_ms,
     queries::{
         groups::{GroupPage, GroupQuery},
         kept::Cursor,
     },
     stored::newest_job,
+};
+pub(crate) use self::{
+    announcements::claims_of,
+    stored::{are_consistent, is_well_formed},
 };
 pub use self::{
     calendar::{Calendar, Interval, more_dates, upcoming},
@@ -110,13 +108,13 @@ pub use self::{
         schedules::{cron_as_written, has_same_rule},
     },
     conflict::Conflict,
-    error::{Error, Shortage},
     index::JobNumber,
     queries::{
         JobInfo, Query, QueryResult, QueueInfo, Which,
         find::{Found, Search, SearchStep},
         progress::{BatchInfo, BatchQuery},
     },
+    shortage::Shortage,
     status::{Counts, Stage, Status},
     totals::Totals,
 };
@@ -182,8 +180,10 @@ pub enum Rejection {
     SessionEnded(EndReason),
     /// These claims are stale, so the new jobs were not enqueued and nothing else was applied.
     StaleClaims(Vec<JobClaim>),
-    /// This queue is full, unless [`Rejection::conflict`] returns another reason.
-    Full(String),
+    /// This queue may not grow.
+    Full(Shortage, String),
+    /// Settings or job options exclude each other, in this queue or for this batch.
+    Conflict(Conflict, String),
     /// The queue already has `limits::QUEUE_WAITS_MAX` waiting requests, or space is short.
     TooManyWaits,
     /// The session already has `limits::SESSION_JOBS_MAX` jobs.
@@ -207,13 +207,18 @@ pub enum Note {
     TimedOut,
 }
 
-/// A job's claim has ended, or the job has finished. The event belongs to no session.
+/// An event of the queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// The job's number.
-    pub number: JobNumber,
-    /// How the job finished, if it was deleted and a query may no longer find it.
-    pub end: Option<End>,
+pub enum Event {
+    /// A job's claim has ended, or the job has finished. It is for the server, not for a session.
+    Changed {
+        /// The job's number.
+        number: JobNumber,
+        /// How the job finished, if it was deleted and a query may no longer find it.
+        end: Option<End>,
+    },
+    /// For the session that had this claim, unless its own report has ended it.
+    ClaimEnded(JobClaim, ClaimEnd),
 }
 
 /// How a job finished.
@@ -261,10 +266,10 @@ impl Queues {
 impl Primitive for Queues {
     type Command = QueueCommand;
     type Reply = Reply;
-    type Rejection = Error;
+    type Rejection = Rejection;
     type Kept = QueueAnswer;
     type Note = Note;
-    type Event = Notice;
+    type Event = Event;
 
     fn rebuild(_: &Keyspace, records: &Records) -> Self {
         Self(Index::rebuild(records))
@@ -385,7 +390,7 @@ impl Primitive for Queues {
         Some((SessionId(command.session_id), request))
     }
 
-    fn keep(response: Result<&Reply, &Error>) -> QueueAnswer {
+    fn keep(response: Result<&Reply, &Rejection>) -> QueueAnswer {
         match response {
             Ok(Reply::Numbers(numbers)) => QueueAnswer {
                 numbers: numbers.all.clone(),
@@ -411,31 +416,17 @@ impl Primitive for Queues {
                 up_to: *up_to,
                 ..kept(Kept::Stepped)
             },
-            Err(Error::Rejected(rejection)) => rejection.kept(),
-            Err(Error::Conflict(conflict, subject)) => QueueAnswer {
-                queue: conflict.reserved_name(subject),
-                ..kept(Kept::Full)
-            },
-            Err(Error::Full(shortage, queue)) => QueueAnswer {
-                queue: queue.clone(),
-                ..kept(match shortage {
-                    Shortage::OwnLimit => Kept::AtOwnLimit,
-                    Shortage::SharedSpace => Kept::OutOfSharedSpace,
-                    Shortage::DiskLimit => Kept::AtDiskLimit,
-                    Shortage::FreeSpace => Kept::OutOfFreeSpace,
-                })
-            },
+            Err(rejection) => rejection.kept(),
         }
     }
 
-    fn recall(kept: QueueAnswer) -> Option<Result<Reply, Error>> {
+    fn recall(kept: QueueAnswer) -> Option<Result<Reply, Rejection>> {
         let again = |number| Taken {
             number,
             token: kept.token,
             attempt: 0,
             job: None,
         };
-        let full = |shortage, queue| Some(Err(Error::Full(shortage, queue)));
         let response = match Kept::try_from(kept.kind).ok()? {
             Kept::Numbers => Ok(Reply::Numbers(Numbers {
                 all: kept.numbers,
@@ -444,11 +435,14 @@ impl Primitive for Queues {
             Kept::Finished => Ok(Reply::Finished(kept.stale)),
             Kept::Taken => Ok(Reply::Taken(kept.numbers.into_iter().map(again).collect())),
             Kept::StaleClaims => Err(Rejection::StaleClaims(kept.stale)),
-            Kept::Full => Err(Rejection::Full(kept.queue)),
-            Kept::AtOwnLimit => return full(Shortage::OwnLimit, kept.queue),
-            Kept::OutOfSharedSpace => return full(Shortage::SharedSpace, kept.queue),
-            Kept::AtDiskLimit => return full(Shortage::DiskLimit, kept.queue),
-            Kept::OutOfFreeSpace => return full(Shortage::FreeSpace, kept.queue),
+            Kept::Full => Err(match Conflict::from_stored(&kept.queue) {
+                Some((conflict, subject)) => conflict.about(subject),
+                None => Rejection::Full(Shortage::Unknown, kept.queue),
+            }),
+            Kept::AtOwnLimit => Err(Rejection::Full(Shortage::OwnLimit, kept.queue)),
+            Kept::OutOfSharedSpace => Err(Rejection::Full(Shortage::SharedSpace, kept.queue)),
+            Kept::AtDiskLimit => Err(Rejection::Full(Shortage::DiskLimit, kept.queue)),
+            Kept::OutOfFreeSpace => Err(Rejection::Full(Shortage::FreeSpace, kept.queue)),
             Kept::Stepped => Ok(Reply::Stepped {
                 changed: *kept.numbers.first()? as usize,
                 after: kept.after,
@@ -461,14 +455,14 @@ impl Primitive for Queues {
             Kept::SessionEnded => Err(Rejection::SessionEnded(decoded(&END_REASONS, kept.code)?)),
             Kept::Invalid => Err(Rejection::Invalid(decoded(&INVALID, kept.code)?)),
         };
-        Some(response.map_err(Error::from))
+        Some(response)
     }
 
     fn execute(
         &self,
         context: &mut Context<'_>,
         command: QueueCommand,
-    ) -> Result<Executed<Reply, Note>, Error> {
+    ) -> Result<Executed<Reply, Note>, Rejection> {
         let session = SessionId(command.session_id);
         if session.0 != 0 {
             context.session(session).map_err(Rejection::SessionEnded)?;
@@ -499,7 +493,7 @@ impl Primitive for Queues {
         changes: &Changes,
         cause: Cause<'_, Note>,
         mut recorder: Option<&mut Recorder<'_>>,
-    ) -> Settled<Reply, Error, Notice> {
+    ) -> Settled<Reply, Rejection, Event> {
         let mut settled = Settled::default();
         let announces = recorder
             .as_ref()
@@ -519,14 +513,14 @@ impl Primitive for Queues {
             }
             let (number, end) = match effect {
                 Effect::WaitEnded(place) => {
-                    let response = wait_ended(&cause).map_err(Error::from);
+                    let response = wait_ended(&cause);
                     settled.resolved.push((place, response));
                     continue;
                 }
                 Effect::Changed(number) => (number, None),
                 Effect::Removed(number, status) => (number, Some(job_ended(status, &cause))),
             };
-            let event = Notice::Changed(Event { number, end });
+            let event = Event::Changed { number, end };
             settled.events.push((SessionId::NONE, event));
         }
         // An apply version without a recorder has no suspects either.
@@ -635,8 +629,18 @@ impl Rejection {
                 stale: stale.clone(),
                 ..kept(Kept::StaleClaims)
             },
-            Self::Full(queue) => QueueAnswer {
+            Self::Full(shortage, queue) => QueueAnswer {
                 queue: queue.clone(),
+                ..kept(match shortage {
+                    Shortage::OwnLimit => Kept::AtOwnLimit,
+                    Shortage::SharedSpace => Kept::OutOfSharedSpace,
+                    Shortage::DiskLimit => Kept::AtDiskLimit,
+                    Shortage::FreeSpace => Kept::OutOfFreeSpace,
+                    Shortage::Unknown => Kept::Full,
+                })
+            },
+            Self::Conflict(conflict, subject) => QueueAnswer {
+                queue: conflict.to_stored(subject),
                 ..kept(Kept::Full)
             },
             Self::TooManyWaits => kept(Kept::TooManyWaits),
@@ -656,9 +660,6 @@ impl Rejection {
 
     /// Describes the rejection for clients.
     pub fn describe(&self) -> Described {
-        if let Some((conflict, subject)) = self.conflict() {
-            return conflict.describe(subject);
-        }
         match self {
             Self::Invalid(invalid) => invalid.describe(),
             Self::SessionEnded(end) => session_ended(*end),
@@ -672,12 +673,8 @@ impl Rejection {
                 )
                 .with("jobs", numbers)
             }
-            Self::Full(queue) => Described::new(
-                Kind::ResourceExhausted,
-                "QUEUE_FULL",
-                format!("the queue `{queue}` is full"),
-            )
-            .with("queue", queue),
+            Self::Full(shortage, queue) => shortage.describe(queue),
+            Self::Conflict(conflict, subject) => conflict.describe(subject),
             Self::TooManyWaits => Described::new(
                 Kind::ResourceExhausted,
                 "TOO_MANY_WAITS",
@@ -730,7 +727,7 @@ fn dispatch(
     session: SessionId,
     request: u64,
     command: Option<Command>,
-) -> Result<Outcome<Reply>, Error> {
+) -> Result<Outcome<Reply>, Rejection> {
     let changed = |all| {
         Reply::Numbers(Numbers {
             all,

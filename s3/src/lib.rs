@@ -4,8 +4,6 @@
 //! It wraps `object_store`, so that the server compiles none of that crate's generics. Every request
 //! ends within a bounded time, and any thread may make one, with or without a Tokio runtime.
 
-#![doc(hidden)]
-
 mod bucket;
 mod client;
 mod object;

@@ -1,4 +1,4 @@
-//! The Conclave server.
+//! The Conclave server. This crate is internal to Conclave, and any release may change it.
 //!
 //! Each module imports only from those listed after it:
 //!
@@ -23,7 +23,6 @@ mod config;
 pub mod duration;
 mod etcd_format;
 #[cfg(feature = "fuzzing")]
-#[doc(hidden)]
 pub mod fuzzing;
 mod methods;
 mod metrics;
@@ -39,15 +38,6 @@ mod wall_clock;
 mod worker;
 
 pub use self::{
-    config::{
-        keepalive::Keepalive,
-        options::{self, ClusterState, ExtraOptions, Options},
-    },
+    config::options,
     peers::{bootstrap, joining},
-    server::{
-        Server, ServerError, run,
-        shutdown::{self, Shutdown, Stopper},
-        systemd as supervisor,
-    },
-    storage::{inspect, restore, snapshot},
 };

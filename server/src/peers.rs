@@ -12,7 +12,6 @@
 //! switch. The node only enqueues messages and never waits for the network.
 
 pub(crate) mod accept;
-#[doc(hidden)]
 pub mod bootstrap;
 mod dial;
 mod dialler;
@@ -125,7 +124,7 @@ impl Peers {
         let peers = Self {
             greeting,
             name: settings.name.clone(),
-            list: settings.extra.list.clone(),
+            list: settings.list.clone(),
             directory: Arc::clone(&storage.directory),
             is_restored: storage.state.as_ref().is_some_and(State::is_restored)
                 && !founding::is_founder(&settings.data_dir, topology.cluster),
@@ -136,15 +135,15 @@ impl Peers {
             boots: Mutex::default(),
             replaced: SetOnce::new(),
             newer_configuration: watch::Sender::default(),
-            started: SetOnce::new_with(settings.extra.list.is_empty().then_some(())),
+            started: SetOnce::new_with(settings.list.is_empty().then_some(())),
             dialler: Arc::new(dialler),
             rejects_commands: AtomicBool::new(false),
-            voters_needed: settings.extra.voters_needed.into(),
+            voters_needed: settings.voters_needed.into(),
             queue_bytes: settings.allowance().peer_queue_bytes(),
             survey: Survey::new(),
             payloads: payloads::Sender::new(
                 Arc::clone(&storage.payloads),
-                settings.extra.transfer_bytes_per_second,
+                settings.transfer_bytes_per_second,
             ),
         };
         peers.follow(topology);

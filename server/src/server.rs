@@ -11,7 +11,6 @@ mod backups;
 mod error;
 mod eviction;
 mod exposure;
-#[doc(hidden)]
 pub mod formation;
 mod halt;
 mod issuers;
@@ -36,7 +35,10 @@ use std::{
     time::Duration,
 };
 
-use conclave_core::replica::{Fatal, Role, Status};
+use conclave_core::{
+    cluster_formation::Listed,
+    replica::{Fatal, Role, Status},
+};
 use tokio::{
     runtime::{Builder, Runtime},
     sync::watch,
@@ -44,7 +46,6 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-#[doc(hidden)]
 pub use self::error::is_missing;
 pub use self::{error::ServerError, listeners::Addresses};
 use self::{
@@ -56,7 +57,7 @@ use self::{
 };
 use crate::{
     api::{connections, http, routes::Routes},
-    config::options::{ExtraOptions, Options, Settings},
+    config::options::{Options, Settings},
     metrics::Metrics,
     net::{self, ConnectionReceiver, ConnectionSender},
     node::{caller, context::ServiceContext, mailbox::Mailbox, schedules, watchdog::Watchdog},
@@ -88,11 +89,6 @@ const END_EVERY: Duration = Duration::from_millis(10);
 /// How long the threads may take to exit after [`DRAIN_WITHIN`]. It leaves time for a last write of
 /// the log, but a thread that hangs must not block the exit.
 const END_WITHIN: Duration = Duration::from_secs(2);
-
-/// Runs a server until it is stopped or fails. Errors are returned, not logged.
-pub fn run(options: &Options, shutdown: Shutdown) -> Result<(), ServerError> {
-    Server::start(options)?.wait(shutdown)
-}
 
 /// A started server. Dropping it is like an immediate stop; see [`Server::wait`].
 #[derive(Debug)]
@@ -168,24 +164,21 @@ enum Phase {
 impl Server {
     /// Binds the addresses, opens the data directory, and starts the threads.
     pub fn start(options: &Options) -> Result<Self, ServerError> {
-        Self::start_with(options, &ExtraOptions::default())
+        Self::start_listed(options, Vec::new(), 0, async |_| ())
     }
 
-    /// Like [`Server::start`], with additional options.
-    pub fn start_with(options: &Options, extra: &ExtraOptions) -> Result<Self, ServerError> {
-        Self::start_and(options, extra, async |_| ())
-    }
-
-    /// `prepare` runs once the server does. No starting server is added before it has finished.
-    fn start_and<F: Future<Output = ()> + Send + 'static>(
+    /// Starts with the `list` of `--members`, and serves once `voters_needed` members vote. `prepare`
+    /// runs once the server does. No starting server is added before it has finished.
+    fn start_listed<F: Future<Output = ()> + Send + 'static>(
         options: &Options,
-        extra: &ExtraOptions,
+        list: Vec<Listed>,
+        voters_needed: usize,
         prepare: impl FnOnce(Arc<ServiceContext>) -> F,
     ) -> Result<Self, ServerError> {
         let _lock = storage::lock_if_exists(&options.data_dir())?;
         let mut settings = startup::settings(options)?;
-        settings.extra = extra.clone();
-        settings.extra.scales_snapshot_count = options.snapshot_count == 0;
+        settings.list = list;
+        settings.voters_needed = voters_needed;
         let logins = startup::logins(&settings)?;
         let control = runtime()?;
         let inside = control.enter();
@@ -258,14 +251,7 @@ impl Server {
     /// Checks a first start without contacting other members: the options, the files that they
     /// name, and that the addresses are free. Creates no data directory.
     pub fn check(options: &Options) -> Result<(), ServerError> {
-        Self::check_with(options, &ExtraOptions::default())
-    }
-
-    /// Like [`Server::check`], with additional options.
-    #[doc(hidden)]
-    pub fn check_with(options: &Options, extra: &ExtraOptions) -> Result<(), ServerError> {
-        let (mut settings, _) = options.split_cluster()?;
-        settings.extra = extra.clone();
+        let (settings, _) = options.split_cluster()?;
         startup::check_resources(&settings)
     }
 

@@ -17,7 +17,6 @@
 //!     fixtures/       self-signed certificates
 //! ```
 
-mod deprecated;
 pub(crate) mod founding;
 pub mod inspect;
 pub(crate) mod issuer_keys;
@@ -128,7 +127,7 @@ impl Storage {
         };
         let mut checkpoints = open_checkpoints(path)?;
         check_identity(&recovered, &settings.topology, path)?;
-        let restored = checkpoint::restore_with(&mut checkpoints, &recovered, &evicted);
+        let restored = checkpoint::restore(&mut checkpoints, &recovered, &evicted);
         let state = restored.map_err(|source| StorageError::Checkpoint {
             path: path.clone(),
             source,
@@ -173,8 +172,8 @@ impl Storage {
         // Before the log, since a joining member's ID cannot be derived from flags.
         members::write(path, &settings.topology).map_err(failed(path))?;
         let log_reader = disk.reader();
-        let log = Log::create_with(disk, layout(settings), identity, membership)
-            .map_err(unusable(path))?;
+        let log =
+            Log::create(disk, layout(settings), identity, membership).map_err(unusable(path))?;
         Ok(Self {
             directory,
             log,
@@ -192,10 +191,7 @@ impl Storage {
 fn layout(settings: &Settings) -> Layout {
     let default = Layout::default();
     Layout {
-        segment_bytes: settings
-            .extra
-            .log_segment_bytes
-            .unwrap_or(default.segment_bytes),
+        segment_bytes: settings.log_segment_bytes.unwrap_or(default.segment_bytes),
         ..default
     }
 }

@@ -57,7 +57,6 @@ impl Connector {
     }
 
     /// Accepts a trusted certificate whatever host it names, as PostgreSQL's `verify-ca` does.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_any_host(mut self) -> Self {
         if let Some(trust) = &mut self.servers {
@@ -67,7 +66,6 @@ impl Connector {
     }
 
     /// The settings with the current file contents, for a library that performs its own handshakes.
-    #[doc(hidden)]
     pub fn config(&self) -> ClientConfig {
         let builder = self.builder.clone();
         let algorithms = builder.crypto_provider().signature_verification_algorithms;

@@ -1,4 +1,4 @@
-//! TLS for servers and clients.
+//! TLS for servers and clients. This crate is internal to Conclave, and any release may change it.
 //!
 //! - [`Pair`], [`Trust`] and [`Protocol`] are the settings;
 //! - [`Acceptor`] and [`Connector`] perform server and client handshakes. Both reload their files

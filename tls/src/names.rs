@@ -18,7 +18,6 @@ const URI: Tag = Tag(6);
 
 /// The identity that a certificate was issued to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Names {
     /// The subject's common name; the last one if there are several.
     pub common_name: Option<String>,

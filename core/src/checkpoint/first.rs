@@ -22,7 +22,6 @@ pub struct FirstCheckpoint {
 
 /// An operator's choice of where a restored cluster's numbers continue. The default leaves all to
 /// the clock.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Continuation {
     /// Revisions continue at the snapshot's.
@@ -45,7 +44,6 @@ impl Continuation {
 
 impl FirstCheckpoint {
     /// Starts a conversion with an operator's choices.
-    #[doc(hidden)]
     pub fn new(continuation: Continuation) -> Self {
         Self {
             continuation,

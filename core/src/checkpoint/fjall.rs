@@ -4,8 +4,6 @@
 //! bypasses the memtables and the journal, where fjall may miss corruption. We do not rely on
 //! fjall's checks anyway, since the manifest verifies the records.
 
-pub(super) mod deprecated;
-
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     fmt,
@@ -312,20 +310,6 @@ mod tests {
         assert_eq!(store.checkpoints.list().unwrap(), [12]);
         assert_eq!(store.read(7).unwrap_err().kind(), io::ErrorKind::NotFound);
         assert_eq!(store.checkpoints.list().unwrap(), [12]);
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "tests it")]
-    fn an_open_checkpoint_is_read_in_any_order_and_is_not_removed() {
-        let mut store = Store::new("open");
-        store.write(7);
-        let reader = store.checkpoints.clone();
-        let open = reader.reading(7.into()).unwrap();
-        store.checkpoints.remove(7.into()).unwrap();
-        assert_eq!(store.checkpoints.list().unwrap(), [7]);
-        assert_eq!(open.record(9_999).unwrap().as_ref(), b"record 9999");
-        assert!(open.record(RECORDS.into()).is_err());
-        assert_eq!(open.records().count(), RECORDS as usize);
     }
 
     #[test]

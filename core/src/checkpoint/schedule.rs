@@ -136,7 +136,6 @@ impl Schedule {
     }
 
     /// Records that the checkpoint in progress has failed.
-    #[doc(hidden)]
     pub fn abandon(&mut self) {
         self.is_writing = false;
     }
@@ -158,7 +157,6 @@ impl Schedule {
 
     /// Lets the log be compacted up to the newest checkpoint, unless it already may be or one is in
     /// progress. Returns that checkpoint, so that the caller removes the others.
-    #[doc(hidden)]
     pub fn drop_fallback(&mut self) -> Option<Index> {
         (!self.is_writing && self.older < self.newest).then(|| {
             self.older = self.newest;

@@ -48,7 +48,6 @@ impl SimCheckpoints {
     }
 
     /// The total size of all checkpoints.
-    #[doc(hidden)]
     pub fn used_bytes(&self) -> u64 {
         let stored = self.stored();
         let records = stored.values().flat_map(|it| &it.records);

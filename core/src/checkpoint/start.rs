@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Restores the newest valid checkpoint, or the empty state if there is none and the log is
-/// complete.
+/// complete. The log consists of the `evicted` entries and those of `recovered`.
 ///
 /// Returns `None` if neither is possible. The member keeps its term, vote and log, and fetches a
 /// checkpoint from the leader. A sole member has no leader to fetch from and gets an error.
@@ -21,14 +21,6 @@ use crate::{
 /// Changes nothing on disk, except to finish installing a received checkpoint that the log already
 /// continues from.
 pub fn restore<M: Machine>(
-    store: &mut impl CheckpointStore,
-    recovered: &Recovered,
-) -> Result<Option<State<M>>, RestoreError> {
-    restore_with(store, recovered, &Evicted::default())
-}
-
-/// Like [`restore`], for a log that was [opened lazily](crate::log::Log::open_lazily).
-pub fn restore_with<M: Machine>(
     store: &mut impl CheckpointStore,
     recovered: &Recovered,
     evicted: &Evicted,

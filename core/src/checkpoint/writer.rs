@@ -366,14 +366,12 @@ pub fn adopt(store: &mut impl CheckpointStore, at: Index) -> io::Result<()> {
 
 /// Leaves two checkpoints before another is received, since a crash may have left a third. `newest`
 /// is the newest valid one, or 0 for none.
-#[doc(hidden)]
 pub fn make_room(store: &mut impl CheckpointStore, newest: Index) -> io::Result<()> {
     let highest = store.list()?.into_iter().max().unwrap_or(0);
     keep_two(store, if newest == 0 { highest } else { newest })
 }
 
 /// Removes all checkpoints except this one.
-#[doc(hidden)]
 pub fn keep_only(store: &mut impl CheckpointStore, at: Index) -> io::Result<()> {
     let mut others = store.list()?.into_iter().filter(|it| *it != at);
     others.try_for_each(|other| store.remove(other.into()))

@@ -37,7 +37,6 @@ use crate::{
 
 /// A request to read entries from the log on disk. They are committed and durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LogRead {
     /// The member that needs them: a follower, or this one.
     pub member: NodeId,

@@ -89,7 +89,6 @@ impl FileDisk {
     }
 
     /// Like [`FileDisk::reader`], for several threads.
-    #[doc(hidden)]
     pub fn shared_reader(&self) -> SharedReader {
         let path = self.directory.path().to_owned();
         Arc::new(move |name, range| direct::read(path.join(name), range))

@@ -74,7 +74,6 @@ impl SimDisk {
     }
 
     /// Like [`SimDisk::reader`], for several threads.
-    #[doc(hidden)]
     pub fn shared_reader(&self) -> super::SharedReader {
         let disk = self.clone();
         Arc::new(move |name, range| {
@@ -122,7 +121,6 @@ impl SimDisk {
     }
 
     /// Lets the disk's readers time out, or work again.
-    #[doc(hidden)]
     pub fn fail_reads(&mut self, fails: bool) {
         self.state().fails_reads = fails;
     }
@@ -139,7 +137,6 @@ impl SimDisk {
     }
 
     /// The total size of all files.
-    #[doc(hidden)]
     pub fn used_bytes(&self) -> u64 {
         self.state().used() as u64
     }

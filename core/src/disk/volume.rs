@@ -4,7 +4,6 @@ use std::{io, path::Path};
 
 /// A file system at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Volume {
     /// What can still be written.
     pub free_bytes: u64,
@@ -27,7 +26,6 @@ impl Volume {
     }
 
     /// Measures the file system that a directory is on.
-    #[doc(hidden)]
     pub fn of(directory: &Path) -> io::Result<Self> {
         let stats = rustix::fs::statvfs(directory)?;
         let for_root = stats.f_bfree.saturating_sub(stats.f_bavail);

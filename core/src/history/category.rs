@@ -4,7 +4,6 @@ const MIB: usize = 1 << 20;
 
 /// Where an event is stored. The order and the sizes are part of apply version 6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Category {
     /// Forced releases, revoked sessions, and changes to users, roles, members and the cluster.
     Administration,

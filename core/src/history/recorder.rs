@@ -69,13 +69,11 @@ impl Recorder<'_> {
     }
 
     /// The apply version in force.
-    #[doc(hidden)]
     pub fn apply_version(&self) -> u32 {
         self.apply_version
     }
 
     /// The session on whose behalf the command runs, if it is one of the machine.
-    #[doc(hidden)]
     #[inline]
     pub fn sender(&self) -> Option<SessionId> {
         self.call.sender

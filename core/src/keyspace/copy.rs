@@ -43,7 +43,6 @@ pub(super) fn together(key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
 }
 
 /// Calls a function with the encoding of a message, which takes no allocation if it is small.
-#[doc(hidden)]
 pub fn with_encoding<R>(message: &impl Message, then: impl FnOnce(&[u8]) -> R) -> R {
     let mut small = [0; SMALL_BYTES_MAX];
     let mut unused = &mut small[..];

@@ -126,13 +126,11 @@ impl<'a> Overlay<'a> {
 
     /// Like [`Overlay::put_slices`], but a new key may keep its first value in memory for as long as
     /// it exists. That saves an allocation for records that are rarely rewritten, or are tiny.
-    #[doc(hidden)]
     pub fn put_joined(&mut self, key: &[u8], value: &[u8], lease: Option<SessionId>) {
         self.put_copies(key, value, lease, copy::together);
     }
 
     /// [`Overlay::put_joined`] for the encoding of a message.
-    #[doc(hidden)]
     pub fn put_message(&mut self, key: &[u8], value: &impl Message, lease: Option<SessionId>) {
         copy::with_encoding(value, |value| self.put_joined(key, value, lease));
     }

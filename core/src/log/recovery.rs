@@ -494,7 +494,13 @@ mod tests {
     }
 
     fn log(disk: &SimDisk) -> Log<SimDisk> {
-        Log::create(disk.clone(), identity(), Membership::default()).unwrap()
+        Log::create(
+            disk.clone(),
+            Layout::default(),
+            identity(),
+            Membership::default(),
+        )
+        .unwrap()
     }
 
     fn entries(indexes: impl IntoIterator<Item = u64>, term: u64) -> Batch {
@@ -529,7 +535,7 @@ mod tests {
     }
 
     fn open_error(disk: &SimDisk) -> LogError {
-        Log::open(disk.clone()).expect_err("this is refused")
+        Log::open(disk.clone(), Layout::default()).expect_err("this is refused")
     }
 
     #[test]
@@ -594,7 +600,9 @@ mod tests {
         }
         let end = found(&one).tail.at.offset;
         assert_eq!(end, found(&other).tail.at.offset);
-        let (mut log, _) = Log::open(other.clone()).unwrap().unwrap();
+        let (mut log, _) = Log::open(other.clone(), Layout::default())
+            .unwrap()
+            .unwrap();
         log.append(&entries([2], 3)).unwrap();
         let foreign = other.read(&segment_name(1)).unwrap();
         one.write(&segment_name(1), end, &foreign[end as usize..])
@@ -607,7 +615,12 @@ mod tests {
         let mut disk = SimDisk::new();
         disk.write(&segment_name(1), 0, b"another file").unwrap();
         assert!(matches!(open_error(&disk), LogError::Damaged { .. }));
-        let creation = Log::create(disk.clone(), identity(), Membership::default());
+        let creation = Log::create(
+            disk.clone(),
+            Layout::default(),
+            identity(),
+            Membership::default(),
+        );
         creation.expect_err("it is not overwritten");
         assert_eq!(disk.read(&segment_name(1)).unwrap(), b"another file");
     }

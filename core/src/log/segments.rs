@@ -202,7 +202,8 @@ mod tests {
                 node: NodeId(1),
                 incarnation: 1,
             };
-            let mut log = Log::create(disk(), identity, Membership::default()).unwrap();
+            let mut log =
+                Log::create(disk(), Layout::default(), identity, Membership::default()).unwrap();
             log.reserve();
             let entry = |index| LogEntry {
                 index,
@@ -229,7 +230,7 @@ mod tests {
                 seek(&file, SeekFrom::Hole(0)).unwrap() < about.len(),
                 has_hole
             );
-            let (_, recovered) = Log::open(disk()).unwrap().unwrap();
+            let (_, recovered) = Log::open(disk(), Layout::default()).unwrap().unwrap();
             assert!(recovered.entries.into_iter().eq((1..=count).map(entry)));
         }
     }

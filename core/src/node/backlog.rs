@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{inbox::Queued, responders::Respond};
+use super::{inbox::Queued, responders::Responder};
 use crate::{flow::Admission, limits, machine::Machine};
 
 /// What happens to a new request.
@@ -47,7 +47,7 @@ impl<M: Machine> Backlog<M> {
     }
 
     /// Takes the responders of all commands.
-    pub(super) fn close(&mut self) -> impl Iterator<Item = Respond<M>> {
+    pub(super) fn close(&mut self) -> impl Iterator<Item = Responder<M>> {
         self.bytes = 0;
         self.waiting.drain(..).map(|request| request.respond)
     }

@@ -9,9 +9,7 @@ use std::{
 
 use conclave_proto::internal::PeerMessage;
 
-use super::{
-    Health, Inspector, Shared, TimedResponder, inbox::Request, responders::Respond, unpoisoned,
-};
+use super::{Health, Inspector, Shared, inbox::Request, responders::Responder, unpoisoned};
 use crate::{
     auth::Caller,
     checkpoint::Part,
@@ -50,17 +48,15 @@ impl<M: Machine> Handle<M> {
     /// # Errors
     ///
     /// Fails without calling `respond` if the queue is full or the node is stopping.
-    #[doc(hidden)]
     pub fn ask_in_flow(
         &self,
         from: (Caller, Option<Arc<str>>),
         request: (Request<M>, Option<Flow>),
-        respond: TimedResponder<M>,
+        respond: Responder<M>,
     ) -> Result<(), Failure> {
         let (caller, address) = from;
         let (request, flow) = request;
-        self.shared
-            .request(request, flow, caller, address, Respond::Timed(respond))
+        self.shared.request(request, flow, caller, address, respond)
     }
 
     /// Runs a function on this member's applied state, between event loop iterations. It must check
@@ -99,7 +95,6 @@ impl<M: Machine> Handle<M> {
     }
 
     /// Reports that a large message from a peer is still arriving. Its heartbeats cannot pass it.
-    #[doc(hidden)]
     pub fn peer_is_sending(&self, peer: NodeId) {
         unpoisoned(self.shared.inbox.lock()).sending.insert(peer);
         (self.shared.wake)();
@@ -121,7 +116,6 @@ impl<M: Machine> Handle<M> {
     }
 
     /// What impairs this member. Never blocks, even while the node's thread hangs.
-    #[doc(hidden)]
     pub fn health(&self) -> Health {
         self.shared.health.load()
     }
@@ -160,25 +154,21 @@ impl<M: Machine> Handle<M> {
     }
 
     /// The use of the quota and the disks.
-    #[doc(hidden)]
     pub fn space(&self) -> space::Report {
         unpoisoned(self.shared.space.lock()).0
     }
 
     /// What is rejected for lack of space, and why.
-    #[doc(hidden)]
     pub fn space_effects(&self) -> space::Effects {
         unpoisoned(self.shared.space.lock()).1.clone()
     }
 
     /// The free space of this member's disk, or of the fuller one if the packs have their own.
-    #[doc(hidden)]
     pub fn free_bytes(&self) -> u64 {
         self.shared.free_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether new jobs should wait until earlier ones are on disk.
-    #[doc(hidden)]
     pub fn holds_back_jobs(&self) -> bool {
         self.health().holds_back_jobs
     }
@@ -189,38 +179,32 @@ impl<M: Machine> Handle<M> {
     }
 
     /// How long a majority takes to sync even a small write.
-    #[doc(hidden)]
     pub fn sync_latency(&self) -> Duration {
         Duration::from_micros(self.shared.sync_latency_us.load(Ordering::Relaxed))
     }
 
     /// Whether this member has applied none of its committed entries for two election timeouts.
-    #[doc(hidden)]
     pub fn is_stalled(&self) -> bool {
         self.health().is_stalled
     }
 
     /// Timestamps below this may have been issued, as far as this member has applied.
-    #[doc(hidden)]
     pub fn timestamps_end(&self) -> u64 {
         self.shared.timestamps_end.load(Ordering::Relaxed)
     }
 
     /// The number of reads of the log that have failed and were retried.
-    #[doc(hidden)]
     pub fn failed_log_reads(&self) -> u64 {
         self.shared.failed_reads.load(Ordering::Relaxed)
     }
 
     /// Whether the last checkpoint or pack has failed, and awaits another attempt.
-    #[doc(hidden)]
     pub fn postpones_writes(&self) -> bool {
         self.health().postpones_writes
     }
 
     /// Lets the log's next write begin a new segment, so that two more checkpoints remove all entries
     /// so far from the disk. Not if that is nearly full, since it uses up the spare.
-    #[doc(hidden)]
     pub fn end_log_segment(&self) {
         self.shared.ends_segment.store(true, Ordering::Relaxed);
     }
@@ -266,7 +250,6 @@ impl<M: Machine> Handle<M> {
     }
 
     /// Announces a shutdown, so that no leader chooses this member for its priority meanwhile.
-    #[doc(hidden)]
     pub fn abstain(&self) {
         unpoisoned(self.shared.inbox.lock()).abstains = true;
         (self.shared.wake)();

@@ -17,9 +17,7 @@ const CHECKPOINT_OVERDUE: u8 = 1 << 3;
 const HOLDS_BACK_JOBS: u8 = 1 << 4;
 
 /// What impairs a member, as of its last event loop iteration. By default, nothing does.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Health {
     /// Log syncs have been slow for several seconds of writing.
     pub is_disk_slow: bool,

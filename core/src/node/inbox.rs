@@ -9,7 +9,7 @@ use std::{
 use conclave_proto::internal::command;
 use prost::Message as _;
 
-use super::{Inspector, Shared, responders::Respond, unpoisoned, window};
+use super::{Inspector, Shared, responders::Responder, unpoisoned, window};
 use crate::{
     auth::Caller,
     checkpoint::Part,
@@ -27,10 +27,10 @@ pub(super) struct Inbox<M: Machine> {
     peer_bytes: usize,
     /// See [`Handle::peer_is_sending`](super::Handle::peer_is_sending).
     pub(super) sending: BTreeSet<NodeId>,
-    renewals: Queue<CallerRequest<M>, Respond<M>>,
-    priority_commands: Queue<CallerRequest<M>, Respond<M>>,
-    session_reads: Queue<CallerRequest<M>, Respond<M>>,
-    work: Queue<CallerRequest<M>, Respond<M>>,
+    renewals: Queue<CallerRequest<M>, Responder<M>>,
+    priority_commands: Queue<CallerRequest<M>, Responder<M>>,
+    session_reads: Queue<CallerRequest<M>, Responder<M>>,
+    work: Queue<CallerRequest<M>, Responder<M>>,
     pub(super) watches: Queue<watch::Request, ()>,
     pub(super) inspections: Queue<Inspector<M>, ()>,
     pub(super) hand_over: Option<NodeId>,
@@ -52,7 +52,7 @@ pub(super) struct Queued<M: Machine> {
     pub(super) bytes: usize,
     /// Set for commands with bulk data.
     pub(super) flow: Option<Flow>,
-    pub(super) respond: Respond<M>,
+    pub(super) respond: Responder<M>,
 }
 
 /// A FIFO of requests and their responders, bounded by count and bytes.
@@ -230,7 +230,7 @@ impl<M: Machine> Shared<M> {
         flow: Option<Flow>,
         caller: Caller,
         address: Option<Arc<str>>,
-        respond: Respond<M>,
+        respond: Responder<M>,
     ) -> Result<(), Failure> {
         let is_command = matches!(request, Request::Command(_) | Request::PriorityCommand(_));
         let address = address.filter(|_| is_command);

@@ -110,7 +110,7 @@ impl<M: Machine> Requests<M> {
                 let Some(response) = window::reject(replica, &mut request) else {
                     return Some(self.start(request, replica, now_us));
                 };
-                request.respond.call(response, Timing::default());
+                (request.respond)(response, Timing::default());
                 outputs.answered();
             }
         }
@@ -170,7 +170,7 @@ impl<M: Machine> Requests<M> {
     pub(super) fn fail_all(&mut self, arrived: impl Iterator<Item = Queued<M>>) {
         let queued = self.window.close().chain(arrived);
         for respond in queued.map(|it| it.respond).chain(self.scans.close()) {
-            respond.fail(Failure::ShuttingDown);
+            respond(Err(Failure::ShuttingDown), Timing::default());
         }
         // The replica has accepted these requests, so they may still be applied.
         self.responders.fail_all(Failure::OutcomeUnknown);

@@ -2,19 +2,18 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::Responder;
 use crate::{
     ids::RequestNumber,
     machine::Machine,
     replica::{Answer, Failure},
 };
 
-/// Like [`Responder`], with where the request spent its time.
-pub type TimedResponder<M> = Box<dyn FnOnce(Result<Answer<M>, Failure>, Timing) + Send>;
+/// Called once, on the node's thread, with the outcome of a request and where that spent its time.
+/// Must not block.
+pub type Responder<M> = Box<dyn FnOnce(Result<Answer<M>, Failure>, Timing) + Send>;
 
 /// Where a request spent its time, after it left the node's queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Timing {
     /// Until its entry was committed and next to apply, or its read was confirmed.
     pub replication: Duration,
@@ -24,30 +23,10 @@ pub struct Timing {
     pub was_blocked: bool,
 }
 
-/// Wrapping a plain responder in a timed one would need `M: 'static`, which the released
-/// `Handle::ask` does not demand.
-pub(super) enum Respond<M: Machine> {
-    Plain(Responder<M>),
-    Timed(TimedResponder<M>),
-}
-
-impl<M: Machine> Respond<M> {
-    pub(super) fn call(self, outcome: Result<Answer<M>, Failure>, timing: Timing) {
-        match self {
-            Self::Plain(respond) => respond(outcome),
-            Self::Timed(respond) => respond(outcome, timing),
-        }
-    }
-
-    pub(super) fn fail(self, failure: Failure) {
-        self.call(Err(failure), Timing::default());
-    }
-}
-
 pub(super) struct Responders<M: Machine>(BTreeMap<RequestNumber, Started<M>>);
 
 struct Started<M: Machine> {
-    respond: Respond<M>,
+    respond: Responder<M>,
     at_us: u64,
     was_blocked: bool,
 }
@@ -57,7 +36,7 @@ impl<M: Machine> Responders<M> {
         Self(BTreeMap::new())
     }
 
-    pub(super) fn start(&mut self, number: RequestNumber, respond: Respond<M>, at_us: u64) {
+    pub(super) fn start(&mut self, number: RequestNumber, respond: Responder<M>, at_us: u64) {
         let started = Started {
             respond,
             at_us,
@@ -87,7 +66,7 @@ impl<M: Machine> Responders<M> {
                 apply: Duration::from_micros(to_us.saturating_sub(from_us)),
                 was_blocked: started.was_blocked,
             };
-            started.respond.call(outcome, timing);
+            (started.respond)(outcome, timing);
         }
     }
 
@@ -97,7 +76,7 @@ impl<M: Machine> Responders<M> {
                 was_blocked: started.was_blocked,
                 ..Timing::default()
             };
-            started.respond.call(Err(failure), timing);
+            (started.respond)(Err(failure), timing);
         }
     }
 }

@@ -27,7 +27,6 @@ pub struct Saved<D> {
 
 impl<D> Saved<D> {
     /// Does not blame the disk for time in which the process did not run.
-    #[doc(hidden)]
     #[must_use]
     pub fn without(mut self, paused: Duration) -> Self {
         let paused_us = u64::try_from(paused.as_micros()).unwrap_or(u64::MAX);
@@ -43,7 +42,6 @@ impl<D: Disk> Save<D> {
     }
 
     /// The size of the entries' data.
-    #[doc(hidden)]
     pub fn bytes(&self) -> usize {
         let entries = self.batches.iter().flat_map(|batch| &batch.entries);
         entries.map(|entry| entry.data.len()).sum()

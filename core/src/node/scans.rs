@@ -7,7 +7,7 @@ use super::{
     Request,
     backlog::{Backlog, Decision},
     inbox::Queued,
-    responders::Respond,
+    responders::Responder,
 };
 use crate::{
     ids::RequestNumber,
@@ -87,7 +87,7 @@ impl<M: Machine> Scans<M> {
     }
 
     /// Takes the responders of all waiting commands.
-    pub(super) fn close(&mut self) -> impl Iterator<Item = Respond<M>> {
+    pub(super) fn close(&mut self) -> impl Iterator<Item = Responder<M>> {
         self.waiting.close().chain(self.uncounted.close())
     }
 }

@@ -80,7 +80,6 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Whether this command was accepted, and has neither been applied nor failed.
-    #[doc(hidden)]
     pub fn is_pending(&self, command: RequestNumber) -> bool {
         self.clients.is_pending(command)
     }
@@ -148,7 +147,7 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Takes the reads that the driver must start. Each is reported once, with
-    /// [`Replica::entries_read`]. There are none unless the replica is [bounded](Replica::bounded).
+    /// [`Replica::entries_read`].
     pub fn take_log_reads(&mut self) -> Vec<LogRead> {
         self.base.consensus.take_reads(self.base.state.applied())
     }
@@ -238,7 +237,6 @@ impl<M: Machine> Replica<M> {
 impl<M: Machine> Replica<M> {
     /// Keeps payloads in this store; the driver must serve [`Replica::take_cut`]. As the leader,
     /// this member lets them take `limit_bytes`, and creates none of up to `inline_bytes_max`.
-    #[doc(hidden)]
     pub fn keep_payloads(&mut self, store: Arc<Store>, limit_bytes: u64, inline_bytes_max: u32) {
         self.payloads.keep_in(store, limit_bytes, inline_bytes_max);
         self.payloads
@@ -246,14 +244,12 @@ impl<M: Machine> Replica<M> {
     }
 
     /// The next cut for [`Store::settle`]. An iteration should follow once that is done.
-    #[doc(hidden)]
     pub fn take_cut(&mut self) -> Option<Cut> {
         self.payloads.take_cut(&self.saving)
     }
 
     /// Reports this member's disks. Call it about once per second. Returns how the driver should
     /// free space.
-    #[doc(hidden)]
     pub fn disk_measured(&mut self, measurement: Measurement) -> Option<Relief> {
         let is_behind = self.is_behind();
         self.payloads
@@ -267,26 +263,22 @@ impl<M: Machine> Replica<M> {
     }
 
     /// How full this member's disks are.
-    #[doc(hidden)]
     pub fn disk_tightness(&self) -> Volumes<Tightness> {
         self.payloads.tightness()
     }
 
     /// The latest compaction that this member has proposed for lack of disk space.
-    #[doc(hidden)]
     pub fn early_compaction(&self) -> Option<&space::EarlyCompaction> {
         self.base.early_compaction.as_ref()
     }
 
     /// How fast this member may add bulk data to the logs.
-    #[doc(hidden)]
     pub fn bulk_rates(&self) -> Rates {
         self.payloads.rates()
     }
 
     /// The index after which the log is retained for lagging members. A tight disk retains none,
     /// since even rejected commands are logged.
-    #[doc(hidden)]
     pub fn log_retained_after(&self) -> Index {
         match self.disk_tightness().data {
             Tightness::Ample => self.min_matched(),
@@ -304,7 +296,6 @@ impl<M: Machine> Replica<M> {
 /// Which member should lead.
 impl<M: Machine> Replica<M> {
     /// Reports how long the driver took to write and sync some batches, and their size.
-    #[doc(hidden)]
     pub fn save_took(&mut self, took_us: u64, bytes: u64) {
         self.handover
             .sync_times
@@ -312,13 +303,11 @@ impl<M: Machine> Replica<M> {
     }
 
     /// How long a majority takes to sync even a small write.
-    #[doc(hidden)]
     pub fn sync_latency_us(&self) -> u64 {
         self.handover.sync_times.latency_us()
     }
 
     /// Whether this member has applied none of its committed entries for two election timeouts.
-    #[doc(hidden)]
     pub fn is_stalled(&self) -> bool {
         self.handover.stalls.is_stalled()
     }
@@ -335,13 +324,11 @@ impl<M: Machine> Replica<M> {
     }
 
     /// Scales all waits that concern priorities, so that a short simulation has many transfers.
-    #[doc(hidden)]
     pub fn set_fitness_interval(&mut self, interval: Duration) {
         self.handover.priorities.set_interval(interval);
     }
 
     /// Whether this member has asked a preferred one to take over, and awaits the outcome.
-    #[doc(hidden)]
     pub fn is_yielding(&self) -> bool {
         self.handover.priorities.is_yielding()
     }

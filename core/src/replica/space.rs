@@ -95,7 +95,6 @@ pub(super) fn effects<M: Machine>(base: &Base<M>, payloads: &Payloads, report: &
 impl<M: Machine> Replica<M> {
     /// Drops from a command of this flow what the disks are [expected to reject](Forecast). Returns
     /// whether it has changed.
-    #[doc(hidden)]
     pub fn trim(&self, flow: Flow, body: &mut Body) -> bool {
         matches!(flow, Flow::Queue(_))
             && !planted!(LogRejectedBodies)
@@ -105,7 +104,6 @@ impl<M: Machine> Replica<M> {
     /// The response to a command that the window has rejected. Clients retry after an overload, which
     /// is in vain if the disks are the cause. `None` if the command was cut down to a few bytes
     /// instead, and must start now, so that applying rejects it unless it is a repetition.
-    #[doc(hidden)]
     pub fn reject(&self, flow: Flow, body: &mut Body) -> Option<Result<Answer<M>, Failure>> {
         // Below the marks, a log without room is about to be shortened, so a retry will succeed.
         let limits = limits(&self.base, &self.payloads);

@@ -17,7 +17,6 @@ const NEGLIGIBLE_DIVISOR: u64 = 64;
 
 /// A compaction that a leader has proposed for lack of disk space.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EarlyCompaction {
     /// The lowest revision that stays readable.
     pub revision: Revision,

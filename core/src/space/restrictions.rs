@@ -41,7 +41,6 @@ pub enum Cause {
 
 /// The disks that stop something, and what would help besides more space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FullDisks {
     /// Empty up to apply version 7.
     pub disks: Vec<FullDisk>,
@@ -52,13 +51,11 @@ pub struct FullDisks {
     /// Keys are stopped, and some voter has not reported, which might complete a majority with room.
     pub lacks_voters: bool,
     /// Jobs would go on if the members with these disks were stopped.
-    #[doc(hidden)]
     pub stopping_helps: bool,
 }
 
 /// A disk that stops something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FullDisk {
     /// Whose it is.
     pub member: NodeId,
@@ -75,7 +72,6 @@ pub type Restriction = (Stopped, Cause);
 
 /// What a lack of space does to the cluster, as one member sees it.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Effects {
     /// The most severe comes first.
     pub now: Vec<Restriction>,

@@ -85,7 +85,6 @@ fn range_deleted(DeletedRange { key, end, count }: &DeletedRange) -> Event {
 }
 
 /// Which keys an event deleted, as ASCII text.
-#[doc(hidden)]
 pub fn describe_deleted(event: &Event) -> String {
     let first = event.name.escape_ascii();
     match &event.end[..] {
@@ -99,7 +98,6 @@ pub fn describe_deleted(event: &Event) -> String {
 }
 
 /// Whether a command may delete keys, which the history may record with the client's address.
-#[doc(hidden)]
 pub fn deletes_keys(body: &Body) -> bool {
     has_delete(body, &|_| true)
 }

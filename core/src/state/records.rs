@@ -31,13 +31,11 @@ impl Records {
 
     /// The records with a prefix, in order. Use it to read a whole backlog: [`Self::range`] would
     /// take about 100 bytes for each job until the state next changes.
-    #[doc(hidden)]
     pub fn scan(&self, prefix: &[u8]) -> impl Iterator<Item = Cow<'_, Record>> {
         self.0.live().scan(prefix)
     }
 
     /// Like [`Self::get`], for lookups during a [scan](Self::scan).
-    #[doc(hidden)]
     pub fn peek(&self, key: &[u8]) -> Option<Cow<'_, Record>> {
         self.0.live().peek(key)
     }
@@ -64,7 +62,6 @@ impl Records {
     }
 
     /// Those of them with this prefix. The others are not looked up.
-    #[doc(hidden)]
     pub fn of_session_under(
         &self,
         session: SessionId,

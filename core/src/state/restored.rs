@@ -131,7 +131,6 @@ impl<M: Machine> State<M> {
 
 /// How long it takes until a restore would continue above this revision or job number. It is 0
 /// unless a cluster has outrun the rate that restores assume, or was restored with wrong clocks.
-#[doc(hidden)]
 pub fn revisions_ahead_ms(highest: u64, wall_ms: u64) -> u64 {
     (EPOCH_MS + highest / revisions_per_s(highest) * 1_000).saturating_sub(wall_ms)
 }

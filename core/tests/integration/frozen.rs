@@ -23,7 +23,7 @@ use prost::Message as _;
 const TERM: u64 = 1;
 
 #[derive(Debug, PartialEq)]
-struct Notes<const VERSION_MAX: u32 = { conclave_core::APPLY_VERSION }>;
+struct Notes<const VERSION_MAX: u32 = { conclave_core::apply_version::APPLY_VERSION }>;
 
 impl<const VERSION_MAX: u32> Machine for Notes<VERSION_MAX> {
     /// A session's request. Even request IDs acknowledge all earlier ones.

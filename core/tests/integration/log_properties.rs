@@ -380,7 +380,7 @@ impl World {
     }
 
     fn start(&self) -> Result<(Log<SimDisk>, Option<Recovered>), LogError> {
-        if let Some((log, recovered)) = Log::open_with(self.disk.clone(), self.layout)? {
+        if let Some((log, recovered)) = Log::open(self.disk.clone(), self.layout)? {
             return Ok((log, Some(recovered)));
         }
         let Recovered {
@@ -388,7 +388,7 @@ impl World {
             membership,
             ..
         } = initial_state();
-        let log = Log::create_with(self.disk.clone(), self.layout, identity, membership)?;
+        let log = Log::create(self.disk.clone(), self.layout, identity, membership)?;
         Ok((log, None))
     }
 
@@ -404,7 +404,7 @@ impl World {
             let mut disk = self.disk.fork();
             disk.crash(&mut NOTHING.decisions());
             for _ in 0..2 {
-                let again = Log::open_with(disk.clone(), self.layout);
+                let again = Log::open(disk.clone(), self.layout);
                 let again = again.map_err(|error| TestCaseError::fail(error.to_string()))?;
                 let again = again.map(|(_, recovered)| recovered);
                 prop_assert_eq!(again.as_ref(), Some(&recovered));
@@ -446,7 +446,7 @@ proptest! {
         damages in vec(damages(), 1..3),
     ) {
         let (mut disk, states) = written(&shapes, layout);
-        let (mut log, _) = Log::open_with(disk.clone(), layout).unwrap().unwrap();
+        let (mut log, _) = Log::open(disk.clone(), layout).unwrap().unwrap();
         log.mark().unwrap();
         let whole = Attested::of(&disk);
         let mut damaged = whole.files.clone();
@@ -455,7 +455,7 @@ proptest! {
         }
         whole.keep_newest_record(&mut damaged);
         disk = on_disk(&damaged);
-        match Log::open(disk.clone()) {
+        match Log::open(disk.clone(), Layout::default()) {
             Ok(opened) => {
                 let recovered = opened.map(|(_, recovered)| recovered);
                 let mut expected = states.last().cloned();
@@ -497,7 +497,7 @@ proptest! {
             let to = whole.newest.end.min(from + length);
             bytes[from..to].iter_mut().for_each(|byte| *byte ^= mask);
         });
-        match Log::open(disk) {
+        match Log::open(disk, Layout::default()) {
             Ok(opened) => {
                 let recovered = opened.map(|(_, recovered)| recovered);
                 prop_assert_eq!(recovered.as_ref(), states.iter().nth_back(1));
@@ -535,7 +535,7 @@ fn written(shapes: &[Shape], layout: Layout) -> (SimDisk, Vec<Recovered>) {
         membership,
         ..
     } = initial_state();
-    let mut log = Log::create_with(disk.clone(), layout, identity, membership).unwrap();
+    let mut log = Log::create(disk.clone(), layout, identity, membership).unwrap();
     for (shape, stamp) in shapes.iter().zip(1..) {
         let newest = &states[states.len() - 1];
         let batch = batch(shape, newest, stamp);

@@ -75,7 +75,7 @@ proptest! {
         bytes in 1..600_000_u64,
     ) {
         let disk = SimDisk::new();
-        let mut log = Log::create_with(disk.clone(), LAYOUT, IDENTITY, Membership::default())?;
+        let mut log = Log::create(disk.clone(), LAYOUT, IDENTITY, Membership::default())?;
         let (mut model, mut commit) = (Vec::new(), 0);
         for (term, (back, sizes, commits)) in (1..).zip(batches) {
             let kept = (model.len() as u64).saturating_sub(back).max(commit);
@@ -103,7 +103,7 @@ fn real_files_are_read_while_they_are_written_and_compacted() {
     let directory = conclave_testkit::Scratch::new("log-reads");
     let disk = FileDisk::open(directory.join("log")).unwrap();
     let reader = disk.reader();
-    let mut log = Log::create_with(disk, LAYOUT, IDENTITY, Membership::default()).unwrap();
+    let mut log = Log::create(disk, LAYOUT, IDENTITY, Membership::default()).unwrap();
     let entries = Vec::from_iter((1..=30).map(|index| entry(index, 1, 100_001)));
     for (count, entry) in (1..).zip(&entries) {
         append(&mut log, vec![entry.clone()], 0);
@@ -120,7 +120,13 @@ fn real_files_are_read_while_they_are_written_and_compacted() {
 #[test]
 fn a_record_that_was_corrupted_after_the_start_is_not_returned() {
     let mut disk = SimDisk::new();
-    let mut log = Log::create(disk.clone(), IDENTITY, Membership::default()).unwrap();
+    let mut log = Log::create(
+        disk.clone(),
+        Layout::default(),
+        IDENTITY,
+        Membership::default(),
+    )
+    .unwrap();
     append(&mut log, vec![entry(1, 1, 10_000)], 1);
     let name = disk.list().unwrap().remove(0);
     disk.damage(&name, |bytes| bytes[5_000] ^= 1);

@@ -35,15 +35,15 @@ fn membership() -> Membership {
 }
 
 fn create(disk: &SimDisk) -> Log<SimDisk> {
-    Log::create_with(disk.clone(), TINY, identity(), membership()).unwrap()
+    Log::create(disk.clone(), TINY, identity(), membership()).unwrap()
 }
 
 fn open(disk: &SimDisk) -> (Log<SimDisk>, Recovered) {
-    Log::open_with(disk.clone(), TINY).unwrap().unwrap()
+    Log::open(disk.clone(), TINY).unwrap().unwrap()
 }
 
 fn open_error(disk: &SimDisk) -> String {
-    Log::open(disk.clone())
+    Log::open(disk.clone(), Layout::default())
         .expect_err("this is refused")
         .to_string()
 }
@@ -74,9 +74,17 @@ fn segment(number: u64) -> String {
 #[test]
 fn opening_a_directory_without_a_log_finds_none() {
     let mut disk = SimDisk::new();
-    assert!(Log::open(disk.clone()).unwrap().is_none());
+    assert!(
+        Log::open(disk.clone(), Layout::default())
+            .unwrap()
+            .is_none()
+    );
     disk.write("notes.txt", 0, b"not ours").unwrap();
-    assert!(Log::open(disk.clone()).unwrap().is_none());
+    assert!(
+        Log::open(disk.clone(), Layout::default())
+            .unwrap()
+            .is_none()
+    );
     let mut log = create(&disk);
     write(&mut log, 1..=1);
     assert_eq!(open(&disk).1.entries, batch(1, 100).entries);
@@ -88,7 +96,11 @@ fn an_incompletely_created_log_is_replaced() {
     let mut disk = SimDisk::new();
     // The file was created, but its content was never written.
     disk.write(&segment(1), 0, &[0; 300]).unwrap();
-    assert!(Log::open(disk.clone()).unwrap().is_none());
+    assert!(
+        Log::open(disk.clone(), Layout::default())
+            .unwrap()
+            .is_none()
+    );
     create(&disk);
     assert_eq!(open(&disk).1.membership, membership());
 }
@@ -97,7 +109,7 @@ fn an_incompletely_created_log_is_replaced() {
 fn creating_a_log_over_an_existing_one_is_rejected() {
     let disk = SimDisk::new();
     create(&disk);
-    let again = Log::create(disk.clone(), identity(), membership());
+    let again = Log::create(disk.clone(), Layout::default(), identity(), membership());
     assert!(matches!(again, Err(LogError::Exists)));
     open(&disk);
 }
@@ -264,7 +276,7 @@ fn a_batch_longer_than_a_segment_gets_its_own_segment() {
 #[test]
 fn segments_grow_in_steps_up_to_their_size() {
     let disk = SimDisk::new();
-    let mut log = Log::create(disk.clone(), identity(), membership()).unwrap();
+    let mut log = Log::create(disk.clone(), Layout::default(), identity(), membership()).unwrap();
     let length = || disk.read(&segment(1)).unwrap().len();
     assert_eq!(length(), 1 << 20);
     log.append(&batch(1, 1 << 20)).unwrap();
@@ -315,18 +327,18 @@ fn a_log_in_a_real_directory_can_be_reopened() {
     let scratch = Scratch::new("log");
     let path = scratch.join("data");
     let disk = || FileDisk::open(&path).unwrap();
-    assert!(Log::open_with(disk(), TINY).unwrap().is_none());
-    let mut log = Log::create_with(disk(), TINY, identity(), membership()).unwrap();
+    assert!(Log::open(disk(), TINY).unwrap().is_none());
+    let mut log = Log::create(disk(), TINY, identity(), membership()).unwrap();
     for index in 1..=30 {
         log.append(&batch(index, 50)).unwrap();
         log.sync().unwrap();
         if index % 7 == 0 {
             drop(log);
-            log = Log::open_with(disk(), TINY).unwrap().unwrap().0;
+            log = Log::open(disk(), TINY).unwrap().unwrap().0;
         }
     }
     drop(log);
-    let (_, recovered) = Log::open_with(disk(), TINY).unwrap().unwrap();
+    let (_, recovered) = Log::open(disk(), TINY).unwrap().unwrap();
     assert_eq!(recovered.entries.len(), 30);
 }
 
@@ -424,7 +436,7 @@ fn a_segment_truncated_inside_a_step_is_rejected() {
         step_bytes: 2_048,
     };
     let whole = SimDisk::new();
-    let mut log = Log::create_with(whole.clone(), STEPS, identity(), membership()).unwrap();
+    let mut log = Log::create(whole.clone(), STEPS, identity(), membership()).unwrap();
     write(&mut log, 1..=40);
     log.mark().unwrap();
     let length = whole.read(&segment(1)).unwrap().len() as u64;
@@ -435,7 +447,7 @@ fn a_segment_truncated_inside_a_step_is_rejected() {
         let mut damaged = whole.fork();
         damaged.damage(&segment(1), |bytes| bytes.truncate(cut as usize));
         // A file without its first mark is not a log. Callers must detect that themselves.
-        let opened = Log::open(damaged);
+        let opened = Log::open(damaged, Layout::default());
         let is_rejected = matches!(opened, Ok(None) | Err(LogError::Damaged { .. }));
         assert!(
             is_rejected || cut % STEPS.step_bytes < records_bytes,
@@ -471,7 +483,11 @@ fn a_log_with_only_a_header_is_replaced_if_new_and_rejected_if_compacted() {
     let body = u32::from_le_bytes(header[4..8].try_into().unwrap()) as usize;
     let end = (48 + body).next_multiple_of(8) + 8;
     disk.damage(&segment(1), |bytes| bytes[end..].fill(0));
-    assert!(Log::open(disk.clone()).unwrap().is_none());
+    assert!(
+        Log::open(disk.clone(), Layout::default())
+            .unwrap()
+            .is_none()
+    );
     create(&disk);
 
     write(&mut open(&disk).0, 1..=10);
@@ -492,7 +508,7 @@ fn a_huge_step_in_a_header_is_not_allocated() {
         step_bytes: 444_234_036_847,
     };
     let disk = SimDisk::new();
-    Log::create_with(disk.clone(), huge, identity(), membership()).unwrap();
+    Log::create(disk.clone(), huge, identity(), membership()).unwrap();
     write(&mut open(&disk).0, 1..=1);
     assert_eq!(open(&disk).1.entries, batch(1, 100).entries);
 }

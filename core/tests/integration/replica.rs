@@ -31,14 +31,15 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use conclave_core::{
-    APPLY_VERSION,
+    allowance::Allowance,
+    apply_version::APPLY_VERSION,
     auth::{Caller, Denied, Permit},
     checkpoint::{Part, SimCheckpoints, Writer},
     disk::SimDisk,
     ids::{Attachment, Index, LogTime, NodeId, RequestNumber, SessionId, Term},
     keyspace::{Filter, KeyRange, Keyspace, Overlay, Record},
     limits,
-    log::{HardState, Identity, Log, LogEntry, Membership, Recovered},
+    log::{Evicted, HardState, Identity, Layout, Log, LogEntry, Membership, Recovered},
     machine::{Cause, Changes, Context, Executed, Machine, Outcome, Settled, View, WaiterId},
     node::{self, Outlets, Responder, Stores},
     records::Records,
@@ -312,6 +313,17 @@ fn config(log: &Recovered, boot: u64) -> Config {
     }
 }
 
+/// A replica that keeps its whole log in memory, and so never asks for a read.
+fn whole_log_replica(
+    config: Config,
+    log: Recovered,
+    state: Option<State<Register>>,
+    now: Now,
+) -> Replica<Register> {
+    let allowance = Allowance::default().with_log_cache(u64::MAX);
+    Replica::new(config, allowance, Evicted::default(), log, state, now)
+}
+
 fn replica(log: &Recovered, boot: u64, boot_us: u64) -> Replica<Register> {
     restored(log, Some(State::new(log.identity.cluster)), boot, boot_us)
 }
@@ -322,7 +334,7 @@ fn restored(
     boot: u64,
     boot_us: u64,
 ) -> Replica<Register> {
-    Replica::new(
+    whole_log_replica(
         config(log, boot),
         log.clone(),
         state,

@@ -15,10 +15,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{
-        Event as LockEvent, Leader, LossReason, Notice::Happened, Reply as LockReply,
-        Response::Replied, observer::Observer,
-    },
+    contention::{Event as LockEvent, Leader, LossReason, Reply as LockReply, observer::Observer},
     coordinator, queue,
 };
 use conclave_proto::internal::{Campaign, LockContender};
@@ -202,12 +199,10 @@ impl Checks {
                 let verdict = self.early_expiry.expired(session, at, led_since(since));
                 self.note(verdict);
             }
-            SessionEventBody::Machine(coordinator::Event::Contention(Happened(
-                LockEvent::GrantLost {
-                    grant,
-                    reason: LossReason::Forced(reason),
-                },
-            ))) => {
+            SessionEventBody::Machine(coordinator::Event::Contention(LockEvent::GrantLost {
+                grant,
+                reason: LossReason::Forced(reason),
+            })) => {
                 self.owners
                     .lost(grant.token, at.true_us, reason.contains("deadline"));
                 self.forced(grant.token);
@@ -247,9 +242,10 @@ impl Checks {
             (
                 CallInfo::Acquire { lock, session, .. }
                 | CallInfo::PlainLock(Plain { lock, session, .. }),
-                AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
-                    LockReply::Granted { token, .. },
-                )))),
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
+                    token,
+                    ..
+                }))),
             ) => {
                 let is_forced = |token| state.system().forced_release(token).is_some();
                 let verdict = self.lock_delay.responded(now_us, lock, *token, is_forced);
@@ -263,9 +259,9 @@ impl Checks {
             }
             (
                 about,
-                AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(
                     LockReply::Released | LockReply::Resigned,
-                )))),
+                ))),
             ) => self.released(about, response.revision, state),
             _ => Ok(()),
         };

@@ -10,11 +10,7 @@ use conclave_core::{
     replica::{Answer, AnswerBody, Failure},
     requests::NotRun,
 };
-use conclave_primitives::{
-    Coordinator,
-    contention::{Error::Rejected, Rejection},
-    coordinator,
-};
+use conclave_primitives::{Coordinator, contention::Rejection, coordinator};
 use conclave_proto::internal::command;
 
 /// A client's connection to the cluster.
@@ -177,16 +173,16 @@ pub(crate) fn outcome(reply: Reply) -> (CallOutcome, Option<usize>) {
         // overload.
         AnswerBody::NoSpace => Outcome::NotApplied,
         AnswerBody::NotRun(NotRun::TooMany)
-        | AnswerBody::Machine(Err(coordinator::Rejection::Contention(Rejected(
+        | AnswerBody::Machine(Err(coordinator::Rejection::Contention(
             Rejection::TooManyRequests,
-        )))) => Outcome::NotApplied,
+        ))) => Outcome::NotApplied,
         AnswerBody::Denied(why) => panic!("a client with full access was denied: {why}"),
         AnswerBody::NotRun(why) => Outcome::Refused(FinalRejection::NotRun(why)),
         AnswerBody::Machine(Err(rejection)) => {
             Outcome::Refused(FinalRejection::Rejected(rejection))
         }
         AnswerBody::SessionEnded(reason) => Outcome::Refused(FinalRejection::Rejected(
-            coordinator::Rejection::Contention(Rejected(Rejection::SessionEnded(reason))),
+            coordinator::Rejection::Contention(Rejection::SessionEnded(reason)),
         )),
         _ => Outcome::Answered(response),
     };

@@ -7,9 +7,7 @@ use conclave_core::limits::LIST_NAMES_MAX;
 use super::{Contenders, Standing};
 
 /// The names that have a holder, apart from slots.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Census {
     /// A shared lock or a semaphore counts once.
     pub locks: u64,

@@ -21,7 +21,6 @@ pub struct Detailed(pub Query);
 
 /// The response to [`Detailed`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Details {
     /// The result of the query itself.
     pub result: QueryResult,
@@ -30,16 +29,13 @@ pub struct Details {
     /// For `Query::Elections` and `Query::GrantsOf`: the requests to the listed leaders, in order.
     pub step_downs: Vec<StepDown>,
     /// For `Query::Locks`: the time left of each listed lock's minimum hold, in order.
-    #[doc(hidden)]
     pub minimum_holds_ms: Vec<Option<u64>>,
     /// For `Query::GrantsOf`: the session's claims of jobs, and the revision of that list.
-    #[doc(hidden)]
     pub claims: (Vec<JobClaim>, Revision),
 }
 
 /// How a contender campaigns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Candidacy {
     /// `None` for a lock's contender, and above `limits::SHORT_VALUE_BYTES_MAX`.
     pub value: Option<Bytes>,
@@ -50,7 +46,6 @@ pub struct Candidacy {
     /// Whether a transfer chose it.
     pub is_chosen: bool,
     /// While it lasts, the candidate waits without its priority.
-    #[doc(hidden)]
     pub bench: Bench,
 }
 

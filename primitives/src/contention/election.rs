@@ -33,7 +33,7 @@ use conclave_core::{
 use conclave_proto::internal::{Campaign, ElectCampaign, ElectProclaim, ElectResign};
 
 use super::{
-    Error, Executed, QueryResult, Rejection, Reply,
+    Executed, QueryResult, Rejection, Reply,
     contenders::{Contenders, candidates::is_movable},
     instances::Role,
     listing::{Contender, ListBudget},
@@ -103,7 +103,7 @@ pub(crate) fn campaign(
     contenders: &Contenders,
     context: &mut Context<'_>,
     command: ElectCampaign,
-) -> Result<Executed, Error> {
+) -> Result<Executed, Rejection> {
     let id = SessionId(command.session_id);
     let key = contender_key(&command.name, id, &command.owner)?;
     context.session(id).map_err(Rejection::SessionEnded)?;
@@ -149,7 +149,7 @@ pub(crate) fn campaign(
         ..Campaign::default()
     };
     if !has_room(contenders, &lock, &campaign) {
-        return Err(Error::TooManyCandidates);
+        return Err(Rejection::TooManyCandidates);
     }
     if priority != 0 && !value.is_empty() && penalty::is_in_force(context) {
         campaign.instance = Role::Candidate.instance(&value);

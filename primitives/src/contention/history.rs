@@ -49,7 +49,6 @@ const BRIEF_MS: u64 = 1_000;
 const LONG_MS: u64 = 60_000;
 
 /// Selects current grants.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub enum GrantScope {
     /// Those of one lock or election.

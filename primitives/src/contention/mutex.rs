@@ -67,10 +67,6 @@ use crate::{
 /// Follows a lock's name in the key of its minimum hold. It sorts after every session's ID.
 pub(super) const AT_LEAST: &[u8] = b"/~at-least";
 
-/// The path of [`super::LockInfo`] in 0.1.1.
-#[deprecated(since = "0.1.3", note = "use `contention::LockInfo`")]
-pub type LockInfo = super::LockInfo;
-
 /// Acquires the lock, or joins its queue.
 pub(crate) fn acquire(
     contenders: &Contenders,

@@ -63,8 +63,6 @@ type Named<'a> = (&'a Bytes, InstanceId);
 
 /// An instance's penalty for repeated failures, as lists show it; the default if it has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub struct Bench {
     /// The time left.
     pub left_ms: u64,

@@ -23,7 +23,7 @@ use conclave_core::{
 use conclave_proto::internal::{Campaign, LockCancel, LockContender};
 
 use super::{
-    Event, Executed, Notice, QueryResult, Rejection, Reply, Response, Settled, StepDown,
+    Event, Executed, QueryResult, Rejection, Reply, Settled, StepDown,
     contenders::{Announcement, Contenders, QueueChanges, SuccessionChanges, candidates::wait_of},
     mode::Mode,
     penalty::give_up,
@@ -278,7 +278,7 @@ pub(crate) fn settle(
     for ticket in shift.granted {
         let (key, token) = (ticket.waiter.key.clone(), ticket.waiter.revision);
         let place = contenders.candidates.wait_of(ticket);
-        let granted = Response::Replied(Reply::Granted { key, token });
+        let granted = Reply::Granted { key, token };
         settled.resolved.push((place, Ok(granted)));
     }
     if let Some(changes) = shift.succession {
@@ -312,10 +312,10 @@ fn notice(
     Announcement {
         ticket, campaign, ..
     }: &Announcement,
-) -> Notice {
+) -> Event {
     match StepDown::of(ticket, campaign, campaign.step_down_ms.unwrap_or(0)) {
-        Some(request) => Notice::StepDown(request),
-        None => Notice::SlotGranted(grant(ticket, true)),
+        Some(request) => Event::StepDown(request),
+        None => Event::SlotGranted(grant(ticket, true)),
     }
 }
 
@@ -461,7 +461,7 @@ pub(crate) fn live(record: Option<&Record>) -> &Record {
     record.expect("the index refers only to live keys")
 }
 
-pub(crate) fn done(reply: impl Into<Response>, note: Note) -> Executed {
+pub(crate) fn done(reply: impl Into<Reply>, note: Note) -> Executed {
     Executed {
         outcome: Outcome::Done(reply.into()),
         note,

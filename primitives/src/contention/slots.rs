@@ -38,12 +38,11 @@ use conclave_core::{
 use conclave_proto::internal::{Campaign, SlotMember, SlotsJoin, SlotsLeave};
 use prost::Message as _;
 
-#[doc(hidden)]
 pub use self::listing::Blocked;
 pub use self::listing::{Member, Page, Query, Summary};
 use self::{index::Pool, steps::Step};
 use super::{
-    Contenders, Error, Rejection, Response,
+    Contenders, Rejection, Reply,
     instances::{InstanceId, Role},
     penalty,
     rules::{live, put_companion, remove_key},
@@ -62,7 +61,6 @@ const NAME_BYTES_MAX: usize = limits::NAME_BYTES_MAX - "/4095".len();
 
 /// Why a member cannot join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum InvalidJoin {
     /// The name leaves no room for the index of a slot.
     #[error("name is longer than {NAME_BYTES_MAX} bytes")]
@@ -112,7 +110,7 @@ impl InvalidJoin {
 }
 
 /// Validates the arguments that only a join has.
-pub fn validate_join(name: &str, count: u32, value: &Bytes) -> Result<(), Error> {
+pub fn validate_join(name: &str, count: u32, value: &Bytes) -> Result<(), Rejection> {
     if name.len() > NAME_BYTES_MAX {
         Err(InvalidJoin::NameTooLong.into())
     } else if !(1..=limits::SLOTS_MAX).contains(&count) {
@@ -130,7 +128,7 @@ pub(super) fn join(
     contenders: &Contenders,
     context: &mut Context<'_>,
     command: SlotsJoin,
-) -> Result<Response, Error> {
+) -> Result<Reply, Rejection> {
     let session = SessionId(command.session_id);
     let key = member_key(&command.name, session, &command.owner)?;
     validate_join(&command.name, command.count, &command.value)?;
@@ -141,7 +139,7 @@ pub(super) fn join(
     }
     let pool = contenders.slots.pool(command.name.as_bytes());
     if let Some(other) = pool.filter(|it| it.count != command.count) {
-        return Err(Error::OtherCount(other.count));
+        return Err(Rejection::OtherCount(other.count));
     } else if pool.is_some_and(|it| it.members.len() >= limits::SLOT_MEMBERS_MAX) {
         return Err(InvalidJoin::TooManyMembers.into());
     } else if contenders.slots.count_of(session) + command.count as usize
@@ -173,7 +171,7 @@ pub(super) fn join(
         ..SlotMember::default()
     };
     context.records.put_message(&key, &member, Some(session));
-    Ok(Response::Joined)
+    Ok(Reply::Joined)
 }
 
 /// About what the two keys of one slot take, for the member with this record key and value.
@@ -189,10 +187,10 @@ pub(super) fn leave(
     contenders: &Contenders,
     context: &mut Context<'_>,
     command: SlotsLeave,
-) -> Result<Response, Error> {
+) -> Result<Reply, Rejection> {
     let key = member_key(&command.name, SessionId(command.session_id), &command.owner)?;
     let Some(record) = context.view().records.get(&key) else {
-        return Ok(Response::Left);
+        return Ok(Reply::Left);
     };
     context.gives_back();
     if let Some((name, instance)) = running_instance(record) {
@@ -213,7 +211,7 @@ pub(super) fn leave(
     } else {
         remove(contenders, context, record);
     }
-    Ok(Response::Left)
+    Ok(Reply::Left)
 }
 
 /// The names and instances of a session's members that have not begun to stop.

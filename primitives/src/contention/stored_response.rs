@@ -10,29 +10,20 @@ use conclave_proto::internal::{
     },
 };
 
-use super::{Error, LossReason, Rejection, Reply, Response, slots::INVALID_JOINS};
+use super::{LossReason, Rejection, Reply, slots::INVALID_JOINS};
 use crate::{
     described::{END_REASONS, code, decoded},
     name::INVALID,
 };
 
 /// Converts a response into its stored form.
-pub(super) fn keep(response: Result<&Response, &Error>) -> Kept {
-    let kind = match response {
-        Ok(Response::Replied(reply)) => return keep_reply(reply),
-        Ok(Response::Joined) => return Kept::Joined(true),
-        Ok(Response::Left) => return Kept::Left(true),
-        Ok(Response::Transferring(_)) | Err(Error::NoTransfer(_)) => {
-            unreachable!("transfers and drains have no request ID")
-        }
-        Err(Error::Rejected(rejection)) => kind_of(rejection),
-        Err(Error::TooManyCandidates) => Kind::TooManyCandidates(true),
-        Err(Error::InvalidJoin(invalid)) => Kind::InvalidJoin(code(&INVALID_JOINS, invalid)),
-        Err(Error::OtherCount(count)) => Kind::OtherCount(*count),
-    };
-    Kept::Refused(Refusal {
-        refusal: Some(kind),
-    })
+pub(super) fn keep(response: Result<&Reply, &Rejection>) -> Kept {
+    match response {
+        Ok(reply) => keep_reply(reply),
+        Err(rejection) => Kept::Refused(Refusal {
+            refusal: Some(kind_of(rejection)),
+        }),
+    }
 }
 
 fn keep_reply(reply: &Reply) -> Kept {
@@ -47,7 +38,10 @@ fn keep_reply(reply: &Reply) -> Kept {
         Reply::Cancelled => Kept::Cancelled(true),
         Reply::Proclaimed => Kept::Proclaimed(true),
         Reply::Resigned => Kept::Resigned(true),
+        Reply::Joined => Kept::Joined(true),
+        Reply::Left => Kept::Left(true),
         Reply::ForceReleased(_) => unreachable!("a forced release has no request ID"),
+        Reply::Transferring(_) => unreachable!("a transfer has no request ID"),
     }
 }
 
@@ -75,11 +69,15 @@ fn kind_of(rejection: &Rejection) -> Kind {
         Rejection::TooManyLocks => Kind::TooManyLocks(true),
         Rejection::TooManyShared => Kind::TooManyShared(true),
         Rejection::NotExclusive => Kind::NotExclusive(true),
+        Rejection::TooManyCandidates => Kind::TooManyCandidates(true),
+        Rejection::InvalidJoin(invalid) => Kind::InvalidJoin(code(&INVALID_JOINS, invalid)),
+        Rejection::OtherCount(count) => Kind::OtherCount(*count),
+        Rejection::NoTransfer(_) => unreachable!("transfers and drains have no request ID"),
     }
 }
 
 /// The inverse of [`keep`]; `None` for a value that it cannot have produced.
-pub(super) fn recall(kept: Kept) -> Option<Result<Response, Error>> {
+pub(super) fn recall(kept: Kept) -> Option<Result<Reply, Rejection>> {
     let reply = match kept {
         Kept::Granted(Granted { key, token }) => Reply::Granted { key, token },
         Kept::Released(true) => Reply::Released,
@@ -88,18 +86,18 @@ pub(super) fn recall(kept: Kept) -> Option<Result<Response, Error>> {
         Kept::Cancelled(_) => Reply::Cancelled,
         Kept::Proclaimed(_) => Reply::Proclaimed,
         Kept::Resigned(_) => Reply::Resigned,
-        Kept::Joined(_) => return Some(Ok(Response::Joined)),
-        Kept::Left(_) => return Some(Ok(Response::Left)),
-        Kept::Refused(stored) => return error_of(stored.refusal?).map(Err),
+        Kept::Joined(_) => Reply::Joined,
+        Kept::Left(_) => Reply::Left,
+        Kept::Refused(stored) => return rejection_of(stored.refusal?).map(Err),
     };
-    Some(Ok(reply.into()))
+    Some(Ok(reply))
 }
 
-fn error_of(kind: Kind) -> Option<Error> {
+fn rejection_of(kind: Kind) -> Option<Rejection> {
     let rejection = match kind {
-        Kind::TooManyCandidates(_) => return Some(Error::TooManyCandidates),
-        Kind::InvalidJoin(code) => return decoded(&INVALID_JOINS, code).map(Error::InvalidJoin),
-        Kind::OtherCount(count) => return Some(Error::OtherCount(count)),
+        Kind::TooManyCandidates(_) => Rejection::TooManyCandidates,
+        Kind::InvalidJoin(code) => Rejection::InvalidJoin(decoded(&INVALID_JOINS, code)?),
+        Kind::OtherCount(count) => Rejection::OtherCount(count),
         Kind::Invalid(code) => Rejection::Invalid(decoded(&INVALID, code)?),
         Kind::SessionEnded(code) => Rejection::SessionEnded(decoded(&END_REASONS, code)?),
         Kind::Held(_) => Rejection::Held,
@@ -121,7 +119,7 @@ fn error_of(kind: Kind) -> Option<Error> {
         Kind::TooManyShared(_) => Rejection::TooManyShared,
         Kind::NotExclusive(_) => Rejection::NotExclusive,
     };
-    Some(rejection.into())
+    Some(rejection)
 }
 
 fn forced_record(release: &ForcedRelease) -> internal::ForcedRelease {
@@ -203,10 +201,8 @@ mod tests {
         responses.extend(END_REASONS.map(|end| Err(Rejection::SessionEnded(end))));
         let lost = |end| Err(Rejection::PlaceLost(LossReason::SessionEnded(end)));
         responses.extend(END_REASONS.map(lost));
-        let released = responses.into_iter();
-        let mut responses = Vec::from_iter(released.map(|it| Ok(it?.into())));
-        responses.extend([Response::Joined, Response::Left].map(Ok));
-        responses.extend([Error::TooManyCandidates, Error::OtherCount(8)].map(Err));
+        responses.extend([Reply::Joined, Reply::Left].map(Ok));
+        responses.extend([Rejection::TooManyCandidates, Rejection::OtherCount(8)].map(Err));
         responses.extend(INVALID_JOINS.map(|invalid| Err(invalid.into())));
         for response in responses {
             assert_eq!(recall(keep(response.as_ref())), Some(response));

@@ -42,7 +42,7 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use conclave_core::{
     apply_version::FULL_LEADER_DELAY_SINCE,
-    ids::{LogTime, SessionId},
+    ids::{LogTime, Revision, SessionId},
     limits,
     machine::Context,
     planted,
@@ -61,6 +61,30 @@ use super::{
     value,
 };
 use crate::name::{campaign_key, owner_of};
+
+/// A request that a leader resign.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StepDown {
+    /// The election.
+    pub name: String,
+    /// The leader's term.
+    pub token: Revision,
+    /// The time left until it is forced out; `None` for a slot that no transfer moves.
+    pub within_ms: Option<u64>,
+}
+
+impl StepDown {
+    /// The request to this candidate, if there is one.
+    pub(super) fn of(ticket: &Ticket, campaign: &Campaign, now: LogTime) -> Option<Self> {
+        // The deadline is one millisecond late; see `value::end_of`.
+        let left = campaign.force_out_ms.saturating_sub(now + 1);
+        campaign.step_down_ms.map(|_| Self {
+            name: ticket.lock_name(),
+            token: ticket.waiter.revision,
+            within_ms: (campaign.force_out_ms != 0).then_some(left),
+        })
+    }
+}
 
 /// The reason that a leader learns if it is forced out.
 pub(super) const DEADLINE_PASSED: &str = "the deadline of a transfer has passed";

@@ -20,7 +20,7 @@ use conclave_core::{
 use conclave_proto::internal::ElectTransfer;
 
 use super::{
-    Contenders, Error, Response,
+    Contenders, Rejection, Reply,
     election::leads,
     rules::{live, not_holder},
     slots::moves,
@@ -35,7 +35,6 @@ use crate::{
 
 /// A transfer that is in progress, or that named the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Transfer {
     /// The term that it ends; `None` if the leader stays.
     pub ends: Option<Revision>,
@@ -45,7 +44,6 @@ pub struct Transfer {
 
 /// Why a transfer cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Obstacle {
     /// The election has no leader.
     NoLeader,
@@ -62,10 +60,8 @@ pub enum Obstacle {
     /// A transfer to another candidate is in progress.
     InProgress,
     /// No other member of the slots can take over.
-    #[doc(hidden)]
     NoOtherMember,
     /// The value to drain or resume is not known.
-    #[doc(hidden)]
     UnknownInstance,
 }
 
@@ -107,7 +103,7 @@ pub(super) fn transfer(
     contenders: &Contenders,
     context: &mut Context<'_>,
     command: ElectTransfer,
-) -> Result<Response, Error> {
+) -> Result<Reply, Rejection> {
     validate_name(&command.name)?;
     let name = Bytes::from(command.name);
     let view = context.view();
@@ -140,7 +136,7 @@ pub(super) fn transfer(
         mark_as_chosen(contenders, context, leader);
     }
     context.gives_back();
-    Ok(Response::Transferring(Transfer { ends, successor }))
+    Ok(Reply::Transferring(Transfer { ends, successor }))
 }
 
 /// Returns the key of the candidate that should lead, which may be the leader.
@@ -149,7 +145,7 @@ fn choose_candidate(
     context: &mut Context<'_>,
     leader: &Ticket,
     to: Option<&Bytes>,
-) -> Result<Bytes, Error> {
+) -> Result<Bytes, Rejection> {
     let name = leader.lock();
     let successor = match to {
         Some(value) => with_value(contenders, context.view(), &name, value)?,
@@ -181,10 +177,10 @@ fn with_value<'a>(
     view: View<'_>,
     name: &Bytes,
     value: &Bytes,
-) -> Result<&'a Ticket, Error> {
+) -> Result<&'a Ticket, Rejection> {
     let too_many = contenders.queue(name).nth(limits::RANKED_CANDIDATES_MAX);
     if too_many.is_some() {
-        return Err(Error::TooManyCandidates);
+        return Err(Rejection::TooManyCandidates);
     }
     let queue = contenders.queue(name);
     let mut found = queue.filter(|it| value_of(view, it) == Some(value));

@@ -165,7 +165,6 @@ pub(crate) fn is_leader_delay(record: &Record) -> bool {
 }
 
 /// The same for reports, which must not decode every value that they show.
-#[doc(hidden)]
 pub fn is_forced_out(record: &Record) -> bool {
     ends_with_mark(&record.value) && is_leader_delay(record)
 }

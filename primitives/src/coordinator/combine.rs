@@ -5,7 +5,7 @@
 /// So must `Queue`, which alone has a footprint and payloads.
 macro_rules! combine {
     (
-        primitives { $($Name:ident($field:ident: $Family:ty) sends $Event:ty,)* }
+        primitives { $($Name:ident($field:ident: $Family:ty),)* }
         queries { $($Read:ident($Query:ty) in $index:ident: $Index:ty,)* }
     ) => {
         /// All primitives as one machine.
@@ -16,7 +16,6 @@ macro_rules! combine {
 
         /// A command of a primitive. Boxed, since it is large and passes through many functions.
         #[derive(Debug, PartialEq)]
-        #[non_exhaustive]
         #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Command {
             $($Name(Box<<$Family as Primitive>::Command>),)*
@@ -24,7 +23,6 @@ macro_rules! combine {
 
         /// The result of a successful command.
         #[derive(Clone, Debug, PartialEq)]
-        #[non_exhaustive]
         #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Reply {
             $($Name(<$Family as Primitive>::Reply),)*
@@ -32,7 +30,6 @@ macro_rules! combine {
 
         /// The result of a command that changed nothing, or of a wait that failed.
         #[derive(Clone, Debug, PartialEq)]
-        #[non_exhaustive]
         #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Rejection {
             $($Name(<$Family as Primitive>::Rejection),)*
@@ -40,7 +37,6 @@ macro_rules! combine {
 
         /// Why a command changed something.
         #[derive(Debug)]
-        #[non_exhaustive]
         #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Note {
             $($Name(<$Family as Primitive>::Note),)*
@@ -48,25 +44,13 @@ macro_rules! combine {
 
         /// An event for a session.
         #[derive(Clone, Debug, PartialEq)]
-        #[non_exhaustive]
         #[expect(missing_docs, reason = "one variant per primitive")]
         pub enum Event {
-            $($Name($Event),)*
-            /// Apart from `Queue`, whose type is released.
-            #[doc(hidden)]
-            ClaimEnded(internal::JobClaim, queue::ClaimEnd),
+            $($Name(<$Family as Primitive>::Event),)*
         }
-
-        $(#[doc(hidden)]
-        impl From<$Event> for Event {
-            fn from(event: $Event) -> Self {
-                Self::$Name(event)
-            }
-        })*
 
         /// A read-only request.
         #[derive(Debug)]
-        #[non_exhaustive]
         #[expect(missing_docs, reason = "each variant wraps a documented type")]
         pub enum Query {
             $($Read($Query),)*
@@ -74,7 +58,6 @@ macro_rules! combine {
 
         /// The response to a [`Query`].
         #[derive(Clone, Debug, PartialEq)]
-        #[non_exhaustive]
         #[expect(missing_docs, reason = "the variants mirror `Query`")]
         pub enum QueryResult {
             $($Read(<$Index as Read<$Query>>::Result),)*
@@ -90,7 +73,6 @@ macro_rules! combine {
             }
 
             /// The flow in which the command waits for its turn, if it carries users' data.
-            #[doc(hidden)]
             pub fn flow(&self) -> Option<Flow> {
                 match self {
                     $(Self::$Name(command) => <$Family as Primitive>::flow(command),)*
@@ -157,7 +139,7 @@ macro_rules! combine {
                     }
                     if !events.is_empty() {
                         let events = events.into_iter();
-                        append(&mut all.events, events.map(|(to, event)| (to, Event::from(event))));
+                        append(&mut all.events, events.map(|(to, event)| (to, Event::$Name(event))));
                     }
                 })*
                 all

@@ -13,11 +13,7 @@ use conclave_proto::internal::{
 };
 
 use super::{
-    JobNumber, Queues,
-    commands::reports::reported,
-    index::waits::named,
-    queries::{Query, progress::batch_of},
-    stored,
+    JobNumber, Queues, commands::reports::reported, index::waits::named, queries::Query, stored,
 };
 use crate::permissions::Kind;
 
@@ -82,10 +78,7 @@ impl Queues {
         query: &Query,
     ) -> Result<(), Denied> {
         match query {
-            Query::Queue(name) => match batch_of(name) {
-                Some(batch) => Kind::Batch.read(permit, batch),
-                None => Kind::Queue.read(permit, name),
-            },
+            Query::Queue(name) => Kind::Queue.read(permit, name),
             Query::Jobs { queue, .. } => Kind::Queue.read(permit, queue),
             // Lists omit what the caller may not read.
             Query::Queues { .. } | Query::Schedules { .. } | Query::ClaimedBy { .. } => Ok(()),

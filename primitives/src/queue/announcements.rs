@@ -10,21 +10,8 @@ use conclave_proto::internal::{JobClaim, job_state::State};
 
 use super::{Event, Note, TIMED_OUT, stored};
 
-/// An event of the queues.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[doc(hidden)]
-pub enum Notice {
-    /// For the server.
-    Changed(Event),
-    /// For the session that had this claim, unless its own report has ended it.
-    ClaimEnded(JobClaim, ClaimEnd),
-}
-
 /// Why a claim has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub enum ClaimEnd {
     /// The job was deleted.
     Cancelled,
@@ -42,7 +29,7 @@ pub(super) fn of_change(
     change: &Change,
     note: &Note,
     sender: Option<SessionId>,
-) -> Option<(SessionId, Notice)> {
+) -> Option<(SessionId, Event)> {
     let before = change.before.as_ref()?;
     let reporter = sender.filter(|_| matches!(note, Note::Reported));
     let session = before.lease.filter(|it| Some(*it) != reporter)?;
@@ -56,7 +43,7 @@ pub(super) fn of_change(
         (Some(_), _) => ClaimEnd::Other,
     };
     let is_silent = end == ClaimEnd::Other && planted!(EndAClaimSilently);
-    (!is_silent).then_some((session, Notice::ClaimEnded(claim, end)))
+    (!is_silent).then_some((session, Event::ClaimEnded(claim, end)))
 }
 
 /// The claims of a session, and the revision as of which it has them.

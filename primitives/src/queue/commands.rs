@@ -37,7 +37,7 @@ use self::{
     batches::BatchChanges, results::ResultChanges, retries::Retries, settings::with_defaults,
 };
 use super::{
-    Error, Shortage,
+    Rejection, Shortage,
     conflict::check_job,
     index::{Index, JobNumber, entry::Entry, group::Group, jobs_of_queue::QueueIndex},
     payload,
@@ -92,7 +92,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         result
     }
 
-    pub(super) fn put(&mut self, put: QueuePut) -> Result<Numbers, Error> {
+    pub(super) fn put(&mut self, put: QueuePut) -> Result<Numbers, Rejection> {
         self.put_all(put.jobs, &mut Growth::default())
     }
 
@@ -101,7 +101,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         &mut self,
         jobs: Vec<NewJob>,
         growth: &mut Growth,
-    ) -> Result<Numbers, Error> {
+    ) -> Result<Numbers, Rejection> {
         // Even a snapshot without jobs may predate job numbers that the old cluster issued.
         let before = self
             .newest()
@@ -118,7 +118,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             let superseded = holder.filter(|number| self.is_superseded(*number, &job));
             let known = holder.filter(|_| superseded.is_none());
             if job.lacks_body && (known.is_none() || job.replace) {
-                return Err(Error::Full(Shortage::FreeSpace, job.queue));
+                return Err(Rejection::Full(Shortage::FreeSpace, job.queue));
             }
             if let Some(number) = known {
                 if job.replace {
@@ -158,7 +158,7 @@ impl<'a, 'b> Commands<'a, 'b> {
         job: &mut Job,
         superseded: Option<JobNumber>,
         growth: &mut Growth,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         let payload = self.detach_payload(number, job);
         with_encoding(job, |value| {
             // Check for room first, since a schedule's timer must fail before it writes.

@@ -3,19 +3,18 @@
 use conclave_core::limits::JOB_AWAITED_MAX;
 use conclave_proto::internal::{NewJob, Queue};
 
-use super::{Error, Rejection};
+use super::Rejection;
 use crate::{
     described::{Described, Kind},
     name::validate_name,
 };
 
-/// Stored responses and the exhaustive [`Rejection`] hold a conflict as `Full` of a name that no
-/// queue can have: this prefix, the conflict's index in [`ALL`], a slash and the subject.
+/// Stored responses hold a conflict as `Full` of a name that no queue can have:
+/// this prefix, the conflict's index in [`ALL`], a slash and the subject.
 const PREFIX: &str = "_conclave/conflict/";
 
-/// Why an ordering command is rejected; see [`Error::Conflict`].
+/// Why an ordering command is rejected; see [`Rejection::Conflict`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Conflict {
     #[error("a queue that halts on dead jobs cannot have a maximum time for waiting or dead jobs")]
@@ -65,14 +64,20 @@ const ALL: [Conflict; 12] = [
 
 impl Conflict {
     /// The rejection of a command. `subject` is the batch of a cycle, and otherwise the queue.
-    pub(super) fn about(self, subject: &str) -> Error {
-        Error::Conflict(self, subject.to_owned())
+    pub(super) fn about(self, subject: &str) -> Rejection {
+        Rejection::Conflict(self, subject.to_owned())
     }
 
-    pub(super) fn reserved_name(self, subject: &str) -> String {
+    pub(super) fn to_stored(self, subject: &str) -> String {
         let code = ALL.iter().position(|it| *it == self);
         let code = code.expect("every conflict is in the table");
         format!("{PREFIX}{code}/{subject}")
+    }
+
+    /// The conflict and its subject, unless this is the name of a queue.
+    pub(super) fn from_stored(name: &str) -> Option<(Self, &str)> {
+        let (code, subject) = name.strip_prefix(PREFIX)?.split_once('/')?;
+        Some((*ALL.get(code.parse::<usize>().ok()?)?, subject))
     }
 
     pub(super) fn describe(self, subject: &str) -> Described {
@@ -84,19 +89,7 @@ impl Conflict {
     }
 }
 
-impl Rejection {
-    /// The conflict and the batch or queue that it is about, if that caused the rejection. Check
-    /// this before matching on [`Rejection::Full`], which then does not name a queue.
-    pub fn conflict(&self) -> Option<(Conflict, &str)> {
-        let Self::Full(name) = self else {
-            return None;
-        };
-        let (code, subject) = name.strip_prefix(PREFIX)?.split_once('/')?;
-        Some((*ALL.get(code.parse::<usize>().ok()?)?, subject))
-    }
-}
-
-pub(super) fn check_settings(queue: &str, settings: &Queue) -> Result<(), Error> {
+pub(super) fn check_settings(queue: &str, settings: &Queue) -> Result<(), Rejection> {
     let ordering = settings.ordering.unwrap_or_default();
     let conflict = if !ordering.halt_on_dead() {
         return Ok(());
@@ -113,7 +106,7 @@ pub(super) fn check_settings(queue: &str, settings: &Queue) -> Result<(), Error>
 }
 
 /// Checks a job's names, and that its options fit together.
-pub(super) fn check_job(job: &NewJob) -> Result<(), Error> {
+pub(super) fn check_job(job: &NewJob) -> Result<(), Rejection> {
     let batch = Some(&job.batch).filter(|batch| !batch.is_empty());
     let mut names = [&job.queue].into_iter().chain(batch).chain(&job.after);
     names.try_for_each(|name| validate_name(name).map_err(Rejection::Invalid))?;

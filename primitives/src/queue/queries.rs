@@ -21,7 +21,7 @@ use conclave_core::{
 use conclave_proto::internal::{FinishedJob, Job, JobSchedule, JobState, Queue, job_state::State};
 use prost::Message as _;
 
-use self::progress::{batch_as_queue, batch_of, obstacles};
+use self::progress::obstacles;
 use super::{
     access::see_jobs,
     commands::{
@@ -188,12 +188,9 @@ pub struct JobInfo {
 pub(super) fn run(index: &Index, view: View<'_>, query: Query) -> QueryResult {
     match query {
         Query::Queue(name) => {
-            let found = match batch_of(&name) {
-                Some(batch) => batch_as_queue(index, view, batch),
-                None => index
-                    .queue(&name)
-                    .map(|it| queue_info(index, view, &name, it)),
-            };
+            let found = index
+                .queue(&name)
+                .map(|it| queue_info(index, view, &name, it));
             QueryResult::Queues {
                 queues: Vec::from_iter(found),
                 next: None,

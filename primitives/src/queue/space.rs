@@ -18,7 +18,7 @@ use conclave_proto::internal::{FinishedJob, Job, NewJob, QueueTake};
 
 pub(super) use self::growth::{Gain, Growth};
 use super::{
-    Error, Numbers,
+    Numbers, Rejection,
     commands::{Commands, or, settings::JOBS_MAX},
     cost,
     index::{JobNumber, entry::Entry, jobs_of_queue::QueueIndex},
@@ -41,7 +41,7 @@ impl Commands<'_, '_> {
         jobs: i64,
         bytes: usize,
         growth: &mut Growth,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         let index = self.index.queue(&job.queue);
         let labels = cost::of_labels(&job.group, &job.key, &job.batch, &job.after);
         let indexes = self.count_new_indexes(job, index, growth);
@@ -92,7 +92,7 @@ impl Commands<'_, '_> {
         index: Option<&QueueIndex>,
         gain: Gain,
         growth: &mut Growth,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         match self.context.rules() {
             Rules::Current(shares) => self.admit(shares, queue, index, gain, growth),
             Rules::V7(space) => self.admit_v7(space, queue, index, gain, growth),
@@ -101,7 +101,7 @@ impl Commands<'_, '_> {
     }
 
     /// Fails if the jobs of a put, which had room one by one, have none together.
-    pub(super) fn check_whole_put(&self, growth: &Growth) -> Result<(), Error> {
+    pub(super) fn check_whole_put(&self, growth: &Growth) -> Result<(), Rejection> {
         match self.context.rules() {
             Rules::Current(_) | Rules::V7(_) => Ok(()),
             Rules::V6 => v6::check_half_of_quota(self.context, growth),
@@ -122,7 +122,7 @@ impl Commands<'_, '_> {
         finished: &[JobNumber],
         jobs: Vec<NewJob>,
         growth: &mut Growth,
-    ) -> Result<Numbers, Error> {
+    ) -> Result<Numbers, Rejection> {
         match self.context.rules() {
             Rules::Current(shares) if !finished.is_empty() => {
                 self.put_follow_ups(self.rooms(shares), finished, jobs, growth)

@@ -197,7 +197,6 @@ pub(super) fn newest(record: Option<&Record>) -> u64 {
 }
 
 /// The highest job number so far.
-#[doc(hidden)]
 pub fn newest_job(records: &Records) -> u64 {
     newest(records.get(NEWEST))
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    APPLY_VERSION,
+    apply_version::APPLY_VERSION,
     ids::SessionId,
     machine::{Machine as _, Outcome, WaiterId},
     replica::AnswerBody,

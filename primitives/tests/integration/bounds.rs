@@ -9,7 +9,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{Error::Rejected, Rejection::TooManyLocks},
+    contention::Rejection::TooManyLocks,
     coordinator::{Rejection, command},
 };
 use conclave_proto::internal::{
@@ -93,7 +93,7 @@ fn places(outcomes: Vec<Outcome<Answer<Coordinator>>>) -> Vec<u64> {
     let places = outcomes.into_iter().filter_map(|outcome| match outcome {
         Outcome::Waiting(place) => Some(place.revision),
         Outcome::Done(Answer {
-            body: AnswerBody::Machine(Err(Rejection::Contention(Rejected(TooManyLocks)))),
+            body: AnswerBody::Machine(Err(Rejection::Contention(TooManyLocks))),
             ..
         }) => None,
         other => panic!("{other:?}"),

@@ -13,7 +13,7 @@ use conclave_primitives::{
     Coordinator,
     contention::{Detailed, Query},
     coordinator::{self, Event},
-    queue::{BatchQuery, ClaimEnd, Reply},
+    queue::{self, BatchQuery, ClaimEnd, Reply},
 };
 use conclave_proto::internal::{
     JobClaim, JobNack, JobSnooze, NewJob, Queue, QueueCommand, QueueConfigure, QueueDelete,
@@ -156,7 +156,7 @@ fn handed_over(applied: &Applied<Coordinator>) -> Vec<u64> {
 
 fn ends(applied: &Applied<Coordinator>) -> Vec<(SessionId, JobClaim, ClaimEnd)> {
     Vec::from_iter(applied.events.iter().filter_map(|event| match event.body {
-        SessionEventBody::Machine(Event::ClaimEnded(claim, end)) => {
+        SessionEventBody::Machine(Event::Queue(queue::Event::ClaimEnded(claim, end))) => {
             Some((event.session, claim, end))
         }
         _ => None,

@@ -17,7 +17,6 @@ use conclave_core::{
 use conclave_primitives::{
     contention::{
         Event, Leader, LossReason, Query, QueryResult, Rejection, Reply,
-        Response::Replied,
         observer::{Observation, Observer},
     },
     coordinator::{self, command},
@@ -284,7 +283,9 @@ impl World {
         let mut seen: Vec<_> = seen
             .filter_map(|event| match event.body {
                 SessionEventBody::Machine(reported) => {
-                    let Event::GrantLost { grant, reason } = lock_event(reported);
+                    let Event::GrantLost { grant, reason } = lock_event(reported) else {
+                        panic!("no grant was lost")
+                    };
                     Some((event.session, grant.token, reason))
                 }
                 _ => None,
@@ -702,9 +703,7 @@ impl World {
             revision: 0,
             term: 0,
             has_waited: false,
-            body: AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
-                Reply::Cancelled,
-            )))),
+            body: AnswerBody::Machine(Ok(coordinator::Reply::Contention(Reply::Cancelled))),
         };
         let outcome = Outcome::Done(response);
         (Step { outcome, applied }, expected)

@@ -7,7 +7,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator, coordinator,
-    queue::{Error, GroupPage, GroupQuery, Reply, Shortage, Status},
+    queue::{GroupPage, GroupQuery, Rejection, Reply, Shortage, Status},
 };
 use conclave_proto::internal::{
     GroupInfo, GroupRate, JobClaim, JobSnooze, NewJob, Queue, QueueCommand, QueueConfigure,
@@ -121,8 +121,8 @@ impl Driver {
     }
 }
 
-fn full() -> Result<Reply, Error> {
-    Err(Error::Full(Shortage::SharedSpace, "q".to_owned()))
+fn full() -> Result<Reply, Rejection> {
+    Err(Rejection::Full(Shortage::SharedSpace, "q".to_owned()))
 }
 
 #[test]

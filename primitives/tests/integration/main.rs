@@ -19,7 +19,6 @@ mod ordering;
 mod payloads;
 mod policies;
 mod queues;
-mod released;
 mod replay;
 mod safe_points;
 mod schedules;

@@ -6,7 +6,7 @@ mod operations;
 use conclave_core::{limits, machine::Machine as _};
 use conclave_primitives::{
     coordinator,
-    queue::{Conflict, Rejection, Reply, Status, Taken},
+    queue::{Conflict, Rejection, Reply, Shortage, Status, Taken},
 };
 use conclave_proto::internal::{
     JobClaim, JobNack, JobSchedule, NewJob, Queue, QueueCommand, QueueConfigure, QueueFinish,
@@ -122,7 +122,10 @@ fn conflict(driver: &mut Driver, command: Command) -> Conflict {
     let before = driver.state.keyspace().revision();
     let rejection: Rejection = driver.queue(command).unwrap_err();
     assert_eq!(driver.state.keyspace().revision(), before);
-    rejection.conflict().unwrap().0
+    let Rejection::Conflict(conflict, _) = rejection else {
+        panic!("{rejection:?}")
+    };
+    conflict
 }
 
 #[test]
@@ -343,7 +346,7 @@ fn a_replacement_takes_the_room_of_a_retained_key() {
     driver.queue(put([retained])).unwrap();
     let taken = take(&mut driver, 1);
     ack(&mut driver, &taken);
-    let full = Err(Rejection::Full(QUEUE.to_owned()));
+    let full = Err(Rejection::Full(Shortage::OwnLimit, QUEUE.to_owned()));
     assert_eq!(driver.queue(put([replacing("new"), job()])), full);
     driver.queue(put([replacing("new")])).unwrap();
     assert_eq!(take(&mut driver, 1)[0].number, 2);

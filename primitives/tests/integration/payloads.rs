@@ -1,7 +1,7 @@
 //! Tests of jobs whose bodies are stored apart, and of how queues share the disk in apply version 7.
 
 use conclave_core::{apply_version::PAYLOADS_SINCE, payloads::Payload};
-use conclave_primitives::queue::{Error, Reply, Shortage, payload};
+use conclave_primitives::queue::{Rejection, Reply, Shortage, payload};
 use conclave_proto::internal::{
     JobHeader, NewJob, Queue, QueueConfigure, QueueDisk, QueueFinish, QueuePut, QueueTake,
     queue_command::Command, queue_disk::Bound,
@@ -28,13 +28,13 @@ impl Driver {
     }
 
     /// Puts jobs of 100 KB until one is rejected. Returns how many were not, and why.
-    fn fill_disk(&mut self, queue: &str) -> (usize, Error) {
+    fn fill_disk(&mut self, queue: &str) -> (usize, Rejection) {
         let rejected = (0..100).find_map(|at| Some((at, self.try_put(job(queue, 100_000)).err()?)));
         rejected.expect("the disk fills")
     }
 
     /// Completes some jobs of a queue, each with a follow-up job.
-    fn move_on(&mut self, from: &str, next: NewJob) -> Result<Reply, Error> {
+    fn move_on(&mut self, from: &str, next: NewJob) -> Result<Reply, Rejection> {
         let acks = self.claim_all(from);
         let finish = QueueFinish {
             jobs: vec![next; acks.len()],
@@ -102,7 +102,7 @@ fn a_rejected_put_leaves_no_payload_and_a_queues_own_limit_counts_payloads() {
     let rejected = driver.try_queue(Command::Put(QueuePut { jobs }));
     assert_eq!(
         rejected,
-        Err(Error::Full(Shortage::OwnLimit, "q".to_owned()))
+        Err(Rejection::Full(Shortage::OwnLimit, "q".to_owned()))
     );
     assert_eq!((driver.payloads.len(), driver.live_payloads()), (0, vec![]));
 }
@@ -134,7 +134,7 @@ fn the_largest_queue_stops_first_and_may_still_move_to_a_smaller_one() {
         (Bound::FreeSpace, Shortage::FreeSpace),
     ] {
         let mut driver = driver(bound);
-        let full = |queue: &str| Error::Full(shortage, queue.to_owned());
+        let full = |queue: &str| Rejection::Full(shortage, queue.to_owned());
         assert_eq!(driver.fill_disk("large"), (40, full("large")));
         driver.try_put(job("small", 10_000)).unwrap();
         assert_eq!(
@@ -150,7 +150,7 @@ fn a_full_disk_rejects_even_small_jobs_but_lets_them_drain() {
     let mut driver = driver(Bound::Setting);
     driver.try_put(job("first", 10)).unwrap();
     driver.queue_disk.as_mut().unwrap().set_bound(Bound::Full);
-    let full = Error::Full(Shortage::FreeSpace, "other".to_owned());
+    let full = Rejection::Full(Shortage::FreeSpace, "other".to_owned());
     assert_eq!(driver.try_put(job("other", 10)), Err(full));
     driver.move_on("first", job("a longer name", 10)).unwrap();
 }
@@ -189,7 +189,7 @@ fn on_a_full_disk_a_pipeline_goes_on_only_while_its_next_stage_drains() {
         assert_eq!(move_to("next"), None);
     }
     for queue in ["next", "first"] {
-        let full = Error::Full(Shortage::FreeSpace, queue.to_owned());
+        let full = Rejection::Full(Shortage::FreeSpace, queue.to_owned());
         assert_eq!(move_to(queue), Some(full));
     }
 }
@@ -206,7 +206,7 @@ fn a_job_without_its_body_is_never_stored_but_may_be_a_duplicate() {
     driver.try_put(keyed("known", false, true)).unwrap();
     driver.try_put(keyed("known", true, false)).unwrap();
     for job in [keyed("new", true, false), keyed("known", true, true)] {
-        let full = Error::Full(Shortage::FreeSpace, "q".to_owned());
+        let full = Rejection::Full(Shortage::FreeSpace, "q".to_owned());
         assert_eq!(driver.try_put(job).err(), Some(full));
     }
     assert_eq!(driver.live_payloads(), [1]);

@@ -14,7 +14,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator, coordinator,
-    queue::{JobNumber, Rejection, Reply, Totals},
+    queue::{JobNumber, Rejection, Reply, Shortage, Totals},
 };
 use conclave_proto::internal::{
     CloseSession, JobClaim, JobExtension, JobNack, JobResult, JobSnooze, NewJob, Queue,
@@ -453,7 +453,12 @@ impl World {
             }
             if self.jobs.iter().filter(|job| job.queue == queue).count() >= JOBS_MAX {
                 (self.jobs, self.newest) = before;
-                return Err(Rejection::Full(queue.to_owned()));
+                let shortage = if self.is_at_version_7() {
+                    Shortage::OwnLimit
+                } else {
+                    Shortage::Unknown
+                };
+                return Err(Rejection::Full(shortage, queue.to_owned()));
             }
             self.newest += 1;
             let (status, expires) = if new.has_due_time && new.delay_ms != 0 {

@@ -23,12 +23,12 @@ use conclave_core::{
     disk::FileDisk,
     ids::SessionId,
     keyspace::KeyRange,
-    log::Log,
+    log::{Layout, Log},
     machine::{Machine, Outcome},
     replica::AnswerBody,
     state::State,
 };
-use conclave_primitives::{Coordinator, Primitives};
+use conclave_primitives::Coordinator;
 use conclave_proto::internal::{
     AttachSession, CloseSession, Command, Compact, Compare, DeleteRange, Entry, ExpireSessions,
     Instance, JobState, LockAcquire, LockCancel, LockForceRelease, LockRelease, NoSpace,
@@ -638,10 +638,6 @@ fn replay(version: u32, suffix: &str, mut missing: Vec<Has>) -> State<Coordinato
     assert_eq!(format!("{:016x}", state.digest()), digest.trim(), "{name}");
     assert_eq!(state.system().apply_version(), version, "{name}");
     assert!(missing.is_empty(), "{name} lacks {missing:?}");
-    if version <= 6 {
-        let released = applied_by::<Primitives>(log, cluster, |_, _| ());
-        assert_eq!(released.digest(), state.digest(), "{name}");
-    }
     state
 }
 
@@ -726,7 +722,7 @@ fn describe_simulated_logs() {
 #[ignore = "not a test: run it once for each release with a new apply version"]
 fn record_the_log_of_a_release() {
     let directory = PathBuf::from(env::var_os("DATA_DIR").unwrap()).join("log");
-    let (_, log) = Log::open(FileDisk::open(directory).unwrap())
+    let (_, log) = Log::open(FileDisk::open(directory).unwrap(), Layout::default())
         .unwrap()
         .unwrap();
     assert_eq!((log.identity.cluster, log.first), (RELEASED_CLUSTER, 1));

@@ -50,7 +50,7 @@ use conclave_primitives::{
     Coordinator,
     contention::{
         Contender, Event, Held, Leader, LossReason, Query, QueryResult as Found, Rejection, Reply,
-        Response::Replied, Waiting,
+        Waiting,
     },
     coordinator::{self, command},
 };
@@ -660,10 +660,10 @@ impl Script {
         let mut out = String::new();
         for resolved in applied.resolved {
             let WaiterId { revision, key } = resolved.place;
-            if let Ok(coordinator::Reply::Contention(Replied(Reply::Granted {
+            if let Ok(coordinator::Reply::Contention(Reply::Granted {
                 key: granted,
                 token,
-            }))) = &resolved.result
+            })) = &resolved.result
             {
                 assert_eq!((granted, *token), (&key, revision));
             }
@@ -681,7 +681,9 @@ impl Script {
                     format!("attachment {attachment}")
                 }
                 SessionEventBody::Machine(reported) => {
-                    let Event::GrantLost { grant, reason } = lock_event(reported);
+                    let Event::GrantLost { grant, reason } = lock_event(reported) else {
+                        panic!("no grant was lost")
+                    };
                     let owner = with_owner(&grant.owner);
                     let (lock, token, why) = (grant.lock, grant.token, loss(reason));
                     let what = if grant.is_candidate {
@@ -723,6 +725,9 @@ impl Script {
         match result {
             Ok(Reply::Granted { key, token }) => {
                 format!("granted {}, token {token}", self.with_names(&key))
+            }
+            Ok(reply @ (Reply::Transferring(_) | Reply::Joined | Reply::Left)) => {
+                panic!("no script has {reply:?}")
             }
             Ok(Reply::Released) => "released".to_owned(),
             Ok(Reply::ReleasedAfterLoss) => "released the rest".to_owned(),
@@ -860,6 +865,10 @@ fn describe_rejection(rejection: Rejection) -> String {
     match rejection {
         Rejection::Invalid(invalid) => invalid.to_string(),
         Rejection::SessionEnded(reason) => format!("session {}", ended(reason)),
+        Rejection::TooManyCandidates
+        | Rejection::NoTransfer(_)
+        | Rejection::InvalidJoin(_)
+        | Rejection::OtherCount(_) => rejection.describe().text,
         Rejection::Held => "held".to_owned(),
         Rejection::WaitTimedOut => "wait timed out".to_owned(),
         Rejection::Cancelled => "cancelled".to_owned(),

@@ -6,7 +6,7 @@ mod model;
 
 use bytes::Bytes;
 use conclave_core::{
-    APPLY_VERSION,
+    apply_version::APPLY_VERSION,
     ids::SessionId,
     limits::REQUEST_NUMBER_MAX,
     machine::{Outcome, WaiterId},
@@ -513,7 +513,9 @@ impl World {
         }
         for it in applied.events {
             if let SessionEventBody::Machine(event) = it.body {
-                let Event::GrantLost { grant, reason } = lock_event(event);
+                let Event::GrantLost { grant, reason } = lock_event(event) else {
+                    panic!("no grant was lost")
+                };
                 effects.push(Effect::Lost(it.session, grant.token, reason));
             }
         }

@@ -15,7 +15,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{Command, Notice, Query, QueryResult, slots},
+    contention::{Command, Event, Query, QueryResult, slots},
     coordinator, is_well_formed,
 };
 use conclave_proto::internal::{
@@ -72,7 +72,7 @@ impl Model {
         for (session, notice) in notices(applied) {
             let index = notice.name().rsplit('/').next().unwrap().parse().unwrap();
             match notice {
-                Notice::SlotGranted(grant) => {
+                Event::SlotGranted(grant) => {
                     assert!(self.members.contains(&session) && !self.draining.contains(&session));
                     assert!(index < self.count && grant.token > self.highest_token);
                     self.highest_token = grant.token;
@@ -84,7 +84,7 @@ impl Model {
                     };
                     assert!(self.owners.insert(index, owner).is_none(), "two owners");
                 }
-                Notice::StepDown(request) => {
+                Event::StepDown(request) => {
                     let owner = self.owners.get_mut(&index).unwrap();
                     assert_eq!((owner.session, owner.token), (session, request.token));
                     assert!(!owner.is_stepping_down && request.within_ms.is_none());

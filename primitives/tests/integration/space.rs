@@ -14,7 +14,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     coordinator::{self, Guarded},
-    queue::{Error, Rejection, Reply, Shortage},
+    queue::{Rejection, Reply, Shortage},
 };
 use conclave_proto::internal::{
     CounterAdd, CounterCommand, JobClaim, JobNack, JobResult, JobSchedule, NewJob, NoSpace, Queue,
@@ -49,7 +49,7 @@ fn of_queue(command: Command) -> QueueCommand {
 }
 
 impl Driver {
-    pub(crate) fn try_queue(&mut self, command: Command) -> Result<Reply, Error> {
+    pub(crate) fn try_queue(&mut self, command: Command) -> Result<Reply, Rejection> {
         let step = self.run(coordinator::command(of_queue(command)));
         match step.outcome.map(|it| it.body) {
             Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply)))) => Ok(reply),
@@ -58,7 +58,7 @@ impl Driver {
         }
     }
 
-    pub(crate) fn try_put(&mut self, job: NewJob) -> Result<Reply, Error> {
+    pub(crate) fn try_put(&mut self, job: NewJob) -> Result<Reply, Rejection> {
         self.try_queue(Command::Put(QueuePut { jobs: vec![job] }))
     }
 
@@ -66,7 +66,7 @@ impl Driver {
     fn fill(&mut self, job: impl Fn(usize) -> NewJob) -> usize {
         let is_full = |at: &usize| match self.try_put(job(*at)) {
             Ok(_) => false,
-            Err(why) => why == Error::Full(Shortage::SharedSpace, job(*at).queue),
+            Err(why) => why == Rejection::Full(Shortage::SharedSpace, job(*at).queue),
         };
         (0..1_000).find(is_full).expect("the quota fills")
     }
@@ -404,7 +404,7 @@ fn a_report_on_a_large_queue_moves_no_job_from_a_small_one() {
             ..QueueFinish::default()
         }))
     };
-    let full = Err(Error::Full(Shortage::SharedSpace, "stuck".to_owned()));
+    let full = Err(Rejection::Full(Shortage::SharedSpace, "stuck".to_owned()));
     assert_eq!(finish(vec![small], vec![failure]), full);
     assert_eq!(finish(vec![small, large], vec![]), full);
     finish(vec![large], vec![]).unwrap();

@@ -12,7 +12,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{Command, Detailed, Query, QueryResult, Reply, Response},
+    contention::{Command, Detailed, Query, QueryResult, Reply},
     coordinator,
     name::contender_key,
 };
@@ -136,7 +136,7 @@ fn a_retry_finds_the_wait_of_a_moved_candidate_and_then_its_new_term() {
     driver.expire(c);
     let (key, token) = (key(b), driver.leader(NAME).unwrap().term);
     assert!(token > before.revision);
-    let granted = Response::from(Reply::Granted { key, token });
+    let granted = Reply::Granted { key, token };
     assert_eq!(retry(&mut driver).response(), Ok(&granted));
 }
 

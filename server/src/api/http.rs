@@ -116,7 +116,7 @@ async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
     let text = context.metrics.render(&Readings {
         status: &status,
         member: &context.settings.name,
-        leader_priority: context.settings.extra.leader_priority,
+        leader_priority: context.settings.leader_priority,
         watched_sessions: context.hub.watched(),
         log_bytes: context.handle.log_bytes(),
         log_cache_bytes: context.handle.log_cache_bytes(),

@@ -77,9 +77,9 @@ impl Routes {
         let bytes_max = context.settings.max_request_bytes + REQUEST_OVERHEAD_BYTES;
         let services = native_services(context, health, bytes_max);
         let services = etcd::add_services(services, context, bytes_max);
-        let extra = &context.settings.extra;
+        let access = &context.settings.access;
         let budget = Arc::clone(&context.budget);
-        let json = match (extra.disable_grpc_gateway, extra.disable_console) {
+        let json = match (access.disable_grpc_gateway, access.disable_console) {
             (true, _) => Router::new(),
             (false, true) => json::routes(&services, &budget, bytes_max),
             (false, false) => json::routes(&services, &budget, bytes_max).merge(console::routes()),

@@ -25,7 +25,6 @@ const KEYS: [&str; 7] = [
 /// The issuers that a member trusts. By default there are none. Parse the text of `--auth-issuers`
 /// to get others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct AuthIssuers(pub(crate) Vec<IssuerOptions>);
 
 /// One entry of the list.

@@ -3,13 +3,14 @@
 //! Names and meanings follow etcd's flags, so startup scripts carry over. Known differences: each
 //! member has exactly one peer address, and omitted addresses are derived where unambiguous.
 
-mod extra;
+mod access;
 mod validate;
 
-use std::{collections::BTreeSet, path::PathBuf, thread};
+use std::{collections::BTreeSet, path::PathBuf, thread, time::Duration};
 
 use conclave_core::{
     allowance::Allowance,
+    cluster_formation::Listed,
     limits::{self},
     replica::Retention,
 };
@@ -18,7 +19,7 @@ use conclave_tls::Protocol;
 pub use conclave_core::limits::VOTERS_MAX;
 
 pub use self::{
-    extra::{ClientCertUser, ExtraOptions, QueueNames},
+    access::{AccessOptions, ClientCertUser, QueueNames},
     validate::{check_name, parse_member},
 };
 pub use crate::config::{
@@ -26,13 +27,13 @@ pub use crate::config::{
     backups::Backups,
     error::OptionsError,
     issuers::AuthIssuers,
+    keepalive::Keepalive,
     retention::CompactionMode,
     tls::{PeerTls, TlsOptions},
     topology::{Member, Topology},
 };
 use crate::config::{
     jwt::JwtOptions,
-    keepalive::Keepalive,
     retention::retention,
     tls::{Port, Tls},
 };
@@ -152,6 +153,21 @@ pub struct Options {
     /// Threads that serve clients; with 0, the node thread does. Defaults to 0 on one or two CPUs,
     /// where context switches cost more than they gain, and otherwise to half the CPUs, up to 4.
     pub io_threads: Option<usize>,
+    /// Who may reach the server, and what it shows to them.
+    pub access: AccessOptions,
+    /// Accept a peer whose certificate does not match its source address.
+    pub peer_skip_client_san_verification: bool,
+    /// The maximum rate of each snapshot, and of each checkpoint sent to a member. 0 means no limit.
+    pub transfer_bytes_per_second: u64,
+    /// Log unary calls that take this long, at most one per second. `None` and zero mean 300 ms.
+    pub slow_request_threshold: Option<Duration>,
+    /// A leader hands over to a member with a higher priority, once that one has proved stable.
+    pub leader_priority: u32,
+    /// The most that the bodies of all jobs may take on disk. `None` means eight times the quota.
+    /// With 0, new bodies stay in memory and count towards the quota.
+    pub queue_disk_bytes: Option<u64>,
+    /// The size of the log's segments, to which the disk's reserve is proportional. `None` means 16 MiB.
+    pub log_segment_bytes: Option<u64>,
 }
 
 impl Default for Options {
@@ -193,6 +209,13 @@ impl Default for Options {
             auth_token: SIMPLE.to_owned(),
             hold_upgrade: false,
             io_threads: None,
+            access: AccessOptions::default(),
+            peer_skip_client_san_verification: false,
+            transfer_bytes_per_second: 0,
+            slow_request_threshold: None,
+            leader_priority: 0,
+            queue_disk_bytes: None,
+            log_segment_bytes: None,
         }
     }
 }
@@ -269,20 +292,32 @@ pub struct Settings {
     pub max_concurrent_streams: u32,
     /// See [`Options::io_threads`].
     pub io_threads: usize,
-    /// What was passed to [`Server::start_with`](crate::Server::start_with).
-    pub extra: ExtraOptions,
+    /// See [`Options::access`].
+    pub access: AccessOptions,
+    /// See [`Options::peer_skip_client_san_verification`].
+    pub peer_skip_client_san_verification: bool,
+    /// See [`Options::transfer_bytes_per_second`].
+    pub transfer_bytes_per_second: u64,
+    /// See [`Options::slow_request_threshold`].
+    pub slow_request_threshold: Option<Duration>,
+    /// See [`Options::leader_priority`].
+    pub leader_priority: u32,
+    /// See [`Options::queue_disk_bytes`].
+    pub queue_disk_bytes: u64,
+    /// See [`Options::log_segment_bytes`].
+    pub log_segment_bytes: Option<u64>,
+    /// Whether `snapshot_count` was left to its default, which a large state raises.
+    pub(crate) scales_snapshot_count: bool,
+    /// The entries of `--members`, if any.
+    pub(crate) list: Vec<Listed>,
+    /// The number of voters that a new cluster awaits before it serves clients.
+    pub(crate) voters_needed: usize,
 }
 
 impl Settings {
     /// How this member divides its memory.
     pub(crate) fn allowance(&self) -> Allowance {
         Allowance::new(self.quota_bytes, self.max_request_bytes)
-    }
-
-    /// The most that the bodies of all jobs may take on disk.
-    pub(crate) fn queue_disk_bytes(&self) -> u64 {
-        let default = self.quota_bytes.saturating_mul(limits::QUEUE_DISK_QUOTAS);
-        self.extra.queue_disk_bytes.unwrap_or(default)
     }
 
     /// The advertised addresses that are wildcards. A machine that dials one reaches itself.

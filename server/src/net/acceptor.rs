@@ -101,7 +101,7 @@ impl Acceptor {
             TlsMode::Tls => TlsMode::Tls,
             TlsMode::Plain | TlsMode::Both => settings.peer_mode.into(),
         };
-        let checks_address = !settings.extra.peer_skip_client_san_verification;
+        let checks_address = !settings.peer_skip_client_san_verification;
         let peer_tls = settings.peer_tls.as_ref();
         Self {
             peer_check: peer_tls.map(|tls| PeerCheck::new(tls, checks_address)),

@@ -111,7 +111,7 @@ impl ServiceContext {
         let allowance = parts.settings.allowance();
         Self {
             callers: Callers::new(Instant::now()),
-            slow_log: Arc::new(SlowLog::new(parts.settings.extra.slow_request_threshold)),
+            slow_log: Arc::new(SlowLog::new(parts.settings.slow_request_threshold)),
             bodies: Arc::new(Bodies::new(parts.payloads, Arc::clone(&parts.peers))),
             handle: parts.handle,
             settings: parts.settings,

@@ -31,8 +31,10 @@ impl JobHub {
 
     pub(crate) fn publish(&self, events: impl Iterator<Item = Event>) {
         let jobs = self.jobs();
-        for Event { number, end } in events {
-            if let Some(changes) = jobs.get(&number) {
+        for event in events {
+            if let Event::Changed { number, end } = event
+                && let Some(changes) = jobs.get(&number)
+            {
                 changes.send_replace(end);
             }
         }

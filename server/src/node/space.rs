@@ -13,7 +13,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     coordinator::Rejection,
-    queue::{Error, Shortage},
+    queue::{self, Shortage},
 };
 use conclave_proto::v1::SpaceNotice;
 
@@ -61,7 +61,10 @@ impl ServiceContext {
                 let why = self.most_severe(|it| *it != Cause::QueueDiskBytes)?;
                 Some(format!("there is no room for this write: {why}"))
             }
-            ApiError::Rejected(Rejection::Queue(Error::Full(Shortage::FreeSpace, queue))) => {
+            ApiError::Rejected(Rejection::Queue(queue::Rejection::Full(
+                Shortage::FreeSpace,
+                queue,
+            ))) => {
                 let why = self.most_severe(|it| matches!(it, Cause::Disks(_)))?;
                 Some(format!("the queue `{queue}` is full: {why}"))
             }

@@ -100,7 +100,7 @@ impl Backups {
             let saved = series.saved().map_or(0, |it| it.len());
             self.check_room(&context.settings.data_dir, export.bytes(), saved)?;
         }
-        let rate = context.settings.extra.transfer_bytes_per_second;
+        let rate = context.settings.transfer_bytes_per_second;
         let put = |pages: Vec<u8>| {
             if context.pending_cleanup.is_closed() {
                 Err(io::Error::other("the server is stopping"))

@@ -25,9 +25,6 @@ pub enum ServerError {
     /// The server cannot form a new cluster from its data.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// Not returned any more: a server whose snapshot directory is not writable only warns.
-    #[error("cannot write to --snapshot-dir")]
-    Backups(#[source] io::Error),
     /// The server cannot listen on an address.
     #[error(transparent)]
     Bind(#[from] BindError),
@@ -53,7 +50,6 @@ pub enum ServerError {
 
 impl ServerError {
     /// Whether an address or a file that the settings name does not exist, as early in a boot.
-    #[doc(hidden)]
     pub fn is_due_to_missing_resource(&self) -> bool {
         match self {
             Self::Bind(BindError::UnknownHost { .. }) => true,

@@ -35,7 +35,7 @@ use super::{
     shutdown::{Requests, Shutdown},
 };
 use crate::{
-    config::options::{ExtraOptions, Options},
+    config::options::Options,
     net::BindError,
     storage::{StorageError, snapshot::source},
 };
@@ -51,7 +51,6 @@ pub type AddAsClient = Arc<dyn Fn(Options) -> Result<(), String> + Send + Sync>;
 
 /// How a server finds its cluster.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Plan {
     /// All servers as `name=url`. The first is the founder.
     pub members: Vec<String>,
@@ -82,29 +81,27 @@ pub fn parse_location(text: &str) -> Result<String, String> {
     source::check(text).map(|()| text.to_owned())
 }
 
-/// Runs a server until it is stopped or fails.
-pub fn run(
-    options: &Options,
-    extra: &ExtraOptions,
-    plan: &Plan,
-    shutdown: Shutdown,
-) -> Result<(), ServerError> {
-    run_noting_membership(options, extra, plan, shutdown, &mut false)
+/// A server with `--members` has failed.
+#[derive(Debug)]
+pub struct RunError {
+    /// The cause.
+    pub error: ServerError,
+    /// Whether a run as a member had ended before. A restart would then forget why the server must
+    /// not serve.
+    pub was_member: bool,
 }
 
-/// Like [`run`]. Sets `was_member` once a run as a member has ended and the server goes on, since a
-/// restart would then forget why it must not serve.
-pub fn run_noting_membership(
-    options: &Options,
-    extra: &ExtraOptions,
-    plan: &Plan,
-    shutdown: Shutdown,
-    was_member: &mut bool,
-) -> Result<(), ServerError> {
-    let listening = runtime()?.block_on(async { shutdown.listen() });
-    let mut shutdown = listening.map_err(ServerError::Signals)?;
-    let mut local = LocalState::open(options, extra, plan)?;
+/// Runs a server until it is stopped or fails.
+pub fn run(options: &Options, plan: &Plan, shutdown: Shutdown) -> Result<(), Box<RunError>> {
+    let failure = |error, was_member| Box::new(RunError { error, was_member });
+    let start = || {
+        let listening = runtime()?.block_on(async { shutdown.listen() });
+        let shutdown = listening.map_err(ServerError::Signals)?;
+        Ok((shutdown, LocalState::open(options, plan)?))
+    };
+    let (mut shutdown, mut local) = start().map_err(|error| failure(error, false))?;
     let mut end = End::Rejected;
+    let mut was_member = false;
     loop {
         let data = Arc::clone(&local.data);
         let awaited_host = local.awaited_host.clone();
@@ -115,20 +112,23 @@ pub fn run_noting_membership(
             None => Ok(End::Rejected),
         });
         if shutdown.has_come {
-            return ended.map(drop);
+            return ended.map(drop).map_err(|error| failure(error, was_member));
         }
-        *was_member |= ended.is_ok();
-        end = match ended {
-            Ok(End::Removed) => End::Removed,
-            _ if data.has_successor(has_run)? => {
-                tracing::warn!("the data directory was replaced: starting from the new one");
-                End::Rejected
-            }
-            // The DNS record of this server's name has changed again since the applicant checked it.
-            Err(error) if awaited_host.reason(&error).is_some() => end,
-            ended => ended?,
+        was_member |= ended.is_ok();
+        let begin_again = || {
+            let end = match ended {
+                Ok(End::Removed) => End::Removed,
+                _ if data.has_successor(has_run)? => {
+                    tracing::warn!("the data directory was replaced: starting from the new one");
+                    End::Rejected
+                }
+                // The DNS record of this server's name has changed again since the applicant checked it.
+                Err(error) if awaited_host.reason(&error).is_some() => end,
+                ended => ended?,
+            };
+            Ok((end, once_released(|| LocalState::open(options, plan))?))
         };
-        local = once_released(|| LocalState::open(options, extra, plan))?;
+        (end, local) = begin_again().map_err(|error| failure(error, was_member))?;
     }
 }
 

@@ -95,7 +95,7 @@ pub(crate) fn client_acceptors(
         .client_tls
         .as_ref()
         .is_some_and(|tls| tls.names_users)
-        .then_some(settings.extra.client_cert_user);
+        .then_some(settings.access.client_cert_user);
     let metrics = Arc::clone(metrics);
     Ok(move |mode| {
         let tls = tls.clone();

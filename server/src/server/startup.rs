@@ -51,12 +51,12 @@ pub(crate) fn check_resources(settings: &Settings) -> Result<(), ServerError> {
 
 /// Reads the files with which callers are identified.
 pub(super) fn logins(settings: &Settings) -> Result<Logins, ServerError> {
-    let extra = &settings.extra;
+    let access = &settings.access;
     let names_users = settings
         .client_tls
         .as_ref()
         .is_some_and(|tls| tls.names_users && tls.trust.authorities.is_some());
-    if extra.client_cert_user == ClientCertUser::Spiffe && !names_users {
+    if access.client_cert_user == ClientCertUser::Spiffe && !names_users {
         let what = "--client-cert-user=spiffe needs an https:// client URL, --client-cert-auth and \
                     --trusted-ca-file";
         return Err(OptionsError::TlsSettings {
@@ -65,8 +65,8 @@ pub(super) fn logins(settings: &Settings) -> Result<Logins, ServerError> {
         .into());
     }
     let jwt = settings.jwt.as_ref().map(Jwt::open).transpose()?;
-    let issuers = Issuers::open(&extra.auth_issuers, &settings.name, now_ms())?;
-    Ok(Logins::new(settings.bcrypt_cost, jwt, issuers).with_ttl(extra.auth_token_ttl))
+    let issuers = Issuers::open(&access.auth_issuers, &settings.name, now_ms())?;
+    Ok(Logins::new(settings.bcrypt_cost, jwt, issuers).with_ttl(access.auth_token_ttl))
 }
 
 pub(super) fn check_addresses(settings: &Settings) -> Result<(), ServerError> {
@@ -105,7 +105,7 @@ pub(crate) fn force_if_asked(
 /// The peer address after a forced start. The machine may have moved, and nobody could join it at an
 /// address that the list contradicts.
 fn forced_url(options: &Options, settings: &Settings) -> Result<Url, OptionsError> {
-    let mut entries = settings.extra.list.iter();
+    let mut entries = settings.list.iter();
     let entry = entries.find(|entry| entry.name == settings.name);
     let listed = entry
         .map(|entry| Url::parse_peer("members", &entry.peer_url))

@@ -71,13 +71,13 @@ pub(crate) fn open_node(
     let on_disk = (storage.evicted, storage.log_reader);
     let opened = node::open_bounded(config, settings.allowance(), on_disk, stores, outlets);
     let (handle, mut node) = opened.map_err(ServerError::Thread)?;
-    if settings.extra.scales_snapshot_count {
+    if settings.scales_snapshot_count {
         node.scale_checkpoint_interval();
     }
     let store = Arc::clone(&storage.payloads);
     let directory = settings.data_dir.join(PAYLOADS);
     let checkpoints = settings.data_dir.join(CHECKPOINTS);
-    node.keep_payloads(store, directory, checkpoints, settings.queue_disk_bytes())
+    node.keep_payloads(store, directory, checkpoints, settings.queue_disk_bytes)
         .map_err(ServerError::Thread)?;
     let context = ServiceContext::new(Parts {
         payloads: storage.payloads,
@@ -91,7 +91,7 @@ pub(crate) fn open_node(
         mailboxes,
     });
     node.limit_watch_buffer(context.budget.watch_bytes());
-    node.set_leader_priority(context.settings.extra.leader_priority);
+    node.set_leader_priority(context.settings.leader_priority);
     let timer = SyncTimer::new(Arc::clone(&context.metrics), watchdog.clone());
     let event_loop = event_loop::run(node, arrived, Arc::clone(log_is_closed), timer);
     Ok((context, event_loop))
@@ -195,7 +195,7 @@ pub(crate) fn serve_peers(
     });
     let handle = context.handle.clone();
     let load = load::reporter(context);
-    let rate = context.settings.extra.transfer_bytes_per_second;
+    let rate = context.settings.transfer_bytes_per_second;
     let sender = CheckpointSender::new(checkpoints, handle.clone(), rate);
     Arc::clone(&context.peers).run(handle, sender, load, applications, listeners)
 }

@@ -25,8 +25,6 @@ use conclave_core::{
 pub use conclave_core::log;
 use tempfile::TempDir;
 
-pub use super::deprecated::save_snapshot;
-#[doc(hidden)]
 pub use crate::storage::payloads::BodyCheck;
 use crate::storage::{
     self, CHECKPOINTS, StorageError, members, payloads, restore, snapshot::Export,
@@ -90,18 +88,11 @@ impl Inspection {
 }
 
 /// Inspects a data directory while holding its lock, so that no server can start. Copies one
-/// checkpoint at a time to `TMPDIR`.
+/// checkpoint at a time to `TMPDIR`. Also reads the body of every job, and adds their sizes to
+/// `read_bytes`. That check is `None` if the directory has no state that says which jobs there are.
 ///
 /// Fails if the directory cannot be read or is in use ([`StorageError::InUse`]).
-pub fn inspect(data_dir: &Path) -> Result<Inspection, StorageError> {
-    let disk = storage::disk_to_read(data_dir)?;
-    Ok(inspect_locked(data_dir, disk.as_ref())?.0)
-}
-
-/// Like [`inspect`], and reads the body of every job, adding their sizes to `read_bytes`. The check
-/// is `None` if the directory has no state that says which jobs there are.
-#[doc(hidden)]
-pub fn inspect_with_bodies(
+pub fn inspect(
     data_dir: &Path,
     read_bytes: &AtomicU64,
 ) -> Result<(Inspection, Option<BodyCheck>), StorageError> {
@@ -202,8 +193,9 @@ fn has_other_voters(log: &log::Recovered) -> bool {
     log.membership.has_other_voters(log.identity.node)
 }
 
-/// Writes a snapshot of a stopped member to any writer; see [`save_snapshot`].
-#[doc(hidden)]
+/// Writes a snapshot of a stopped member, marked as possibly stale. It includes the whole log,
+/// committed or not. Like [`inspect`], this leaves the directory unchanged and needs space for a
+/// checkpoint in `TMPDIR`.
 pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore::RestoreError> {
     let path = data_dir.to_owned();
     let directory = data_dir.join(CHECKPOINTS);

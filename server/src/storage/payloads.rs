@@ -27,7 +27,6 @@ const STEP_BYTES: u64 = 1 << 20;
 
 /// The result of reading the body of every job in a stopped member's directory.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct BodyCheck {
     /// The number of jobs whose bodies are stored on disk.
     pub jobs: u64,

@@ -17,14 +17,13 @@ use std::{
     thread,
 };
 
-#[doc(hidden)]
 pub use conclave_core::oracle::{COUNTER_BITS, RAISE_MAX};
 use conclave_core::{
     checkpoint::{self, CheckpointStore as _, Continuation, FirstCheckpoint, Part},
     disk::{OpenDirectory, is_full},
     ids::Revision,
     limits,
-    log::{Batch, HardState, Log, LogEntry},
+    log::{Batch, HardState, Layout, Log, LogEntry},
     payloads::{Importer, Store},
     replica::Fatal,
     state::{LARGE_REVISIONS_FROM, State},
@@ -32,9 +31,7 @@ use conclave_core::{
 use conclave_primitives::Coordinator;
 use conclave_proto::internal::checkpoint_record::Record;
 
-#[doc(hidden)]
 pub use self::unhashed::from_file_while_hashing;
-pub use super::deprecated::{from_snapshot, from_snapshot_with};
 use crate::{
     config::{
         error::OptionsError,
@@ -69,7 +66,6 @@ type Source<T> = io::Result<(Revision, Topology, T)>;
 
 /// Where the revisions of a restored cluster continue. Must be the same on all its members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Revisions {
     /// 14-digit revisions, unless the snapshot's are longer.
     #[default]
@@ -77,12 +73,10 @@ pub enum Revisions {
     /// 15-digit revisions, above those of any cluster restored under apply version 4.
     Large,
     /// The snapshot's own. They repeat if the old cluster has gone further.
-    #[doc(hidden)]
     Kept,
 }
 
 /// Where all numbers of a restored cluster continue. Must be the same on all its members.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Numbering {
     /// The rule for revisions.
@@ -128,10 +122,10 @@ pub fn check(options: &Options) -> Result<(), RestoreError> {
     }
 }
 
-/// Restores a snapshot into one member's empty data directory; see [`from_snapshot`]. `numbering`
-/// chooses the revisions and timestamps with which the cluster continues.
-#[doc(hidden)]
-pub fn from_snapshot_numbered(
+/// Restores a snapshot into one member's empty data directory. Uses only the name, the directory
+/// and the `initial_` options. Members that restore the same file with the same member list, token
+/// and `numbering` form one cluster.
+pub fn from_snapshot(
     snapshot: &Snapshot,
     options: &Options,
     numbering: Numbering,
@@ -182,12 +176,6 @@ fn restore_hashed_by(
     Ok(restored)
 }
 
-/// [`Numbering::upgrades`] for the default numbering.
-#[doc(hidden)]
-pub fn must_upgrade(apply_version: u32) -> bool {
-    Numbering::default().upgrades(apply_version)
-}
-
 /// Whether starting with these options forces a new cluster.
 pub(crate) fn will_force(options: &Options) -> bool {
     options.force_new_cluster && !options.data_dir().join(FORCED).exists()
@@ -222,7 +210,7 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
     }
     let mut state = replay(path, state, &old.recovered.entries, &old.payloads)?;
     let version = state.system().apply_version();
-    if settings.hold_upgrade && must_upgrade(version) {
+    if settings.hold_upgrade && Numbering::default().upgrades(version) {
         let why = format!(
             "forcing a new cluster would finish the upgrade from apply version {version}; start \
              without --hold-upgrade, or go back to the old release first"
@@ -405,7 +393,12 @@ fn write_log(path: &Path, topology: &Topology) -> Result<(), StorageError> {
         last_included: Some(FirstCheckpoint::AT),
         ..Batch::default()
     };
-    let log = Log::create(storage::disk(path)?, first.identity, first.membership);
+    let log = Log::create(
+        storage::disk(path)?,
+        Layout::default(),
+        first.identity,
+        first.membership,
+    );
     let written = log.and_then(|mut log| log.append(&batch).and_then(|()| log.sync()));
     written.map_err(storage::unusable(path))
 }

@@ -10,7 +10,6 @@
 
 mod audit;
 mod bolt;
-mod deprecated;
 mod draft;
 mod export;
 mod first_format;
@@ -45,9 +44,7 @@ use conclave_core::{
 use conclave_proto::internal::checkpoint_record::Record;
 
 pub(crate) use self::export::Export;
-#[doc(hidden)]
 pub use self::{
-    deprecated::Excess,
     draft::{Draft, Saved},
     pipe::{Piped, link_target},
     read_back::Published,
@@ -131,7 +128,6 @@ impl Snapshot {
     }
 
     /// Like [`Self::open_with_progress`], for a regular file that is open.
-    #[doc(hidden)]
     pub fn of_file(file: File, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
         Self::of_medium(Box::new(file), read_bytes)
     }
@@ -211,7 +207,6 @@ impl Snapshot {
     }
 
     /// The newest revision. Unlike [`Self::contents`], it needs little memory, and checks little.
-    #[doc(hidden)]
     pub fn revision(&self) -> io::Result<Revision> {
         header::revision(&*self.file)
     }
@@ -232,7 +227,6 @@ impl Snapshot {
     }
 
     /// The number of jobs whose bodies were already lost when it was saved.
-    #[doc(hidden)]
     pub fn lost_bodies(&self) -> u64 {
         self.lost_bodies
     }

@@ -17,7 +17,7 @@ use conclave_proto::{
     },
     v1::{self, call::Request as Call, reply::Outcome},
 };
-use conclave_server::Options;
+use conclave_server::options::Options;
 use conclave_testkit::Scratch;
 use prost::Message;
 use tokio::{

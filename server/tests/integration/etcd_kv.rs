@@ -662,7 +662,7 @@ async fn compacted_revisions_can_no_longer_be_read() {
 #[tokio::test]
 async fn above_the_quota_puts_are_rejected_and_deletes_succeed() {
     let directory = Scratch::new("server");
-    let options = conclave_server::Options {
+    let options = conclave_server::options::Options {
         quota_backend_bytes: 10_000,
         // Otherwise the history of one key would make room.
         auto_compaction_retention: Some("0".to_owned()),

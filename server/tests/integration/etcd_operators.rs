@@ -9,7 +9,7 @@ use conclave_proto::etcd::etcdserverpb::{
     auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient,
 };
-use conclave_server::snapshot::Snapshot;
+use conclave_server::storage::snapshot::Snapshot;
 use conclave_testkit::Scratch;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status, transport::Channel};

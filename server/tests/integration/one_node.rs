@@ -10,7 +10,10 @@ use crate::harness::{Client, Node, TIMEOUT, acquire, alone, eventually, exchange
 use bytes::Bytes;
 use conclave_proto::v1::{self, LossReason, session_event::Event};
 use conclave_server::{
-    Options, Server, ServerError, net::BindError, options::OptionsError, storage::StorageError,
+    net::BindError,
+    options::{Options, OptionsError},
+    server::{Server, ServerError},
+    storage::StorageError,
 };
 use conclave_testkit::Scratch;
 use tokio::{sync::mpsc, time::timeout};

@@ -8,7 +8,7 @@ use conclave_proto::{
     internal::{PeerFrame, PeerGreeting},
     v1,
 };
-use conclave_server::ServerError;
+use conclave_server::server::ServerError;
 use conclave_testkit::Scratch;
 use prost::Message as _;
 use tokio::{

@@ -2,7 +2,7 @@
 
 use std::{env, fs, os::unix::fs::FileExt as _};
 
-use conclave_server::snapshot::{Origin, Snapshot};
+use conclave_server::storage::snapshot::{Origin, Snapshot};
 use conclave_testkit::in_repository;
 
 use crate::support::fixtures::{fixtures, unpacked};

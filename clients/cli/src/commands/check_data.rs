@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use conclave_server::inspect::{BodyCheck, Checkpoint, Inspection, inspect_with_bodies, log};
+use conclave_server::storage::inspect::{BodyCheck, Checkpoint, Inspection, inspect, log};
 use serde_json::{Value, json};
 
 use crate::common::{
@@ -53,7 +53,7 @@ pub(crate) struct CheckDataArgs {
 pub(crate) fn run(args: &CheckDataArgs, global: &Global) -> Result<u8, Failure> {
     let read_bytes = Arc::new(AtomicU64::new(0));
     let progress = show_progress(Arc::clone(&read_bytes));
-    let inspected = inspect_with_bodies(&args.data_dir, &read_bytes);
+    let inspected = inspect(&args.data_dir, &read_bytes);
     drop(progress);
     let (inspection, bodies) = inspected.map_err(|error| Failure::new(GENERAL, chain(&error)))?;
     let bodies = bodies.as_ref();

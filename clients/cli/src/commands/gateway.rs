@@ -9,7 +9,7 @@ use std::{
 };
 
 use clap::Args;
-use conclave_server::{net, supervisor};
+use conclave_server::{net, server::systemd};
 use conclave_tls::{Connector, Protocol, Trust};
 use tokio::{
     io::copy_bidirectional,
@@ -93,7 +93,7 @@ pub(crate) async fn run(args: GatewayArgs, global: Global) -> Result<u8, Failure
     let mut interrupted = signal(SignalKind::interrupt())?;
     let addresses = Vec::from_iter(targets.iter().map(|it| &*it.address)).join(", ");
     output::report_line(&format!("forwarding connections from {own} to {addresses}"));
-    supervisor::notify(supervisor::READY);
+    systemd::notify(systemd::READY);
     tokio::select! {
         () = accept(listener, Arc::new(Servers::new(targets, args.retry_delay))) => {}
         _ = terminated.recv() => {}

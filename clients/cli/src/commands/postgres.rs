@@ -142,7 +142,7 @@ async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
     let lifetime = args
         .connection_lifetime
         .unwrap_or(Relay::CONNECTION_LIFETIME);
-    let result = relay.run_with(lifetime, signals.end()).await;
+    let result = relay.run(lifetime, signals.end()).await;
     result.map_err(|error| match error {
         Error::Conclave(error) => error.into(),
         Error::Url(_) => Failure::new(USAGE, error.to_string()),

@@ -26,8 +26,8 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use conclave_server::{
-    ClusterState, ExtraOptions, Keepalive, Options, Server, Shutdown,
-    options::{Backups, CompactionMode},
+    options::{Backups, ClusterState, CompactionMode, Keepalive, Options},
+    server::{Server, shutdown::Shutdown},
     storage,
 };
 use rustix::process::{Signal, getpid, kill_process};
@@ -277,7 +277,6 @@ pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
 /// Starts the server. On first start, joins or discovers the cluster if configured. Returns
 /// `None` if a signal ended the wait for the other members.
 fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, Failure> {
-    let extra = extra_options(&args);
     let srv = args.srv.clone();
     let discovery = args.discovery.clone();
     let retry = Retry(args.exit_to_retry);
@@ -294,11 +293,11 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
         discovery.log_unused();
     }
     if is_first && !cluster.endpoints.is_empty() {
-        Server::check_with(&options, &extra).map_err(|error| retry.failure(error))?;
+        Server::check(&options).map_err(|error| retry.failure(error))?;
         first_start::check_client_files(&cluster, retry)?;
         added = runtime::run(first_start::join(&mut options, &cluster))?;
     } else if discovers {
-        match discovery::bootstrap(&mut options, &extra, &discovery, &srv, retry)? {
+        match discovery::bootstrap(&mut options, &discovery, &srv, retry)? {
             Some(signals) => shutdown = signals,
             None => return Ok(None),
         }
@@ -312,7 +311,7 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
         }
     }
     allocator::purge_in_background();
-    let started = Server::start_with(&options, &extra);
+    let started = Server::start(&options);
     // Once the member ID is stored in the data directory, the next start reuses it.
     if let Some(id) = added.filter(|_| started.is_err() && storage::is_new(&options.data_dir())) {
         runtime::run(first_start::leave(id, &cluster))?;
@@ -323,7 +322,7 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
 
 impl From<ServeArgs> for Options {
     fn from(args: ServeArgs) -> Options {
-        args.access.restrict(Options {
+        let options = Options {
             name: args.name,
             data_dir: args.data_dir,
             listen_client_urls: args.listen_client_urls,
@@ -376,19 +375,16 @@ impl From<ServeArgs> for Options {
             auth_token: args.auth_token,
             hold_upgrade: args.hold_upgrade,
             io_threads: args.io_threads.map(usize::from),
-        })
+            access: args.access.options(),
+            peer_skip_client_san_verification: args.tls.peer_skip_client_san_verification,
+            transfer_bytes_per_second: args.transfer_bytes_per_second,
+            slow_request_threshold: Some(args.warning_unary_request_duration),
+            leader_priority: args.leader_priority,
+            queue_disk_bytes: args.queue_disk_bytes,
+            log_segment_bytes: args.log_segment_mib.map(|it| it << 20),
+        };
+        args.access.restrict(options)
     }
-}
-
-fn extra_options(args: &ServeArgs) -> ExtraOptions {
-    let mut extra = args.access.extra_options();
-    extra.peer_skip_client_san_verification = args.tls.peer_skip_client_san_verification;
-    extra.leader_priority = args.leader_priority;
-    extra.queue_disk_bytes = args.queue_disk_bytes;
-    extra.log_segment_bytes = args.log_segment_mib.map(|it| it << 20);
-    extra.slow_request_threshold = Some(args.warning_unary_request_duration);
-    extra.transfer_bytes_per_second = args.transfer_bytes_per_second;
-    extra
 }
 
 /// Handles SIGXFSZ, so that writes beyond the file size limit return an error, as on a full disk,

@@ -18,10 +18,12 @@ use std::{
 
 use clap::{Args, Subcommand};
 use conclave_server::{
-    Options, inspect,
-    restore::{self, RestoreError},
-    snapshot::{Contents, Origin, Series, Snapshot, Store},
-    storage,
+    options::Options,
+    storage::{
+        self, inspect,
+        restore::{self, RestoreError},
+        snapshot::{Contents, Origin, Series, Snapshot, Store},
+    },
 };
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -407,7 +409,7 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
     let version = snapshot
         .apply_version()
         .map_err(about(&args.source.name()))?;
-    let restore = || restore::from_snapshot_numbered(&snapshot, &options, numbering);
+    let restore = || restore::from_snapshot(&snapshot, &options, numbering);
     let (topology, contents) = restored.unwrap_or_else(restore).map_err(failed)?;
     drop(progress);
     warn_of_losses(&snapshot, &contents);

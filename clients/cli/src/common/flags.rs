@@ -11,7 +11,7 @@ use clap::{
     Arg,
     builder::{OsStringValueParser, TypedValueParser},
 };
-use conclave_server::snapshot::Series;
+use conclave_server::storage::snapshot::Series;
 
 /// Marks an argument that begins with a dash. No process argument can contain this character.
 pub(crate) const MARK: char = '\0';

@@ -21,9 +21,18 @@ fn responders() -> (
     let (reported, received) = mpsc::channel();
     let respond = move || -> Responder<Register> {
         let reported = reported.clone();
-        Box::new(move |response| reported.send(response.unwrap().body).unwrap())
+        Box::new(move |response, _| reported.send(response.unwrap().body).unwrap())
     };
     (respond, received)
+}
+
+/// Submits a request without a caller or a flow.
+fn ask(
+    handle: &node::Handle<Register>,
+    request: node::Request<Register>,
+    respond: Responder<Register>,
+) -> Result<(), Failure> {
+    handle.ask_in_flow((Caller::Nobody, None), (request, None), respond)
 }
 
 impl Member {
@@ -42,6 +51,7 @@ impl Member {
         let disk = SimDisk::new();
         let log = Log::create(
             disk.clone(),
+            Layout::default(),
             recovered.identity.clone(),
             recovered.membership.clone(),
         )
@@ -144,15 +154,16 @@ fn a_request_that_a_follower_could_not_send_is_rejected_as_not_applied() {
     let (reported, received) = mpsc::channel();
     let respond = || -> Responder<Register> {
         let reported = reported.clone();
-        Box::new(move |response| reported.send(response.err()).unwrap())
+        Box::new(move |response, _| reported.send(response.err()).unwrap())
     };
     let handle = members[follower].handle.clone();
-    handle
-        .ask(node::Request::Command(letter(b"a").into()), respond())
-        .unwrap();
-    handle
-        .ask(node::Request::TimeLeft(SessionId(7)), respond())
-        .unwrap();
+    ask(
+        &handle,
+        node::Request::Command(letter(b"a").into()),
+        respond(),
+    )
+    .unwrap();
+    ask(&handle, node::Request::TimeLeft(SessionId(7)), respond()).unwrap();
     members[follower].iterate();
     let reported: Vec<_> = received.try_iter().collect();
     assert_eq!(reported, [Some(Failure::NotLeader { leader: None }); 2]);
@@ -165,25 +176,33 @@ fn a_stopping_follower_responds_to_pending_requests() {
     let (reported, received) = mpsc::channel();
     let respond = || -> Responder<Register> {
         let reported = reported.clone();
-        Box::new(move |response| drop(reported.send(response.map(|response| response.body))))
+        Box::new(move |response, _| drop(reported.send(response.map(|response| response.body))))
     };
-    handle
-        .ask(node::Request::Command(letter(b"a").into()), respond())
-        .unwrap();
-    handle
-        .ask(node::Request::Read(Query::Barrier), respond())
-        .unwrap();
+    ask(
+        &handle,
+        node::Request::Command(letter(b"a").into()),
+        respond(),
+    )
+    .unwrap();
+    ask(&handle, node::Request::Read(Query::Barrier), respond()).unwrap();
     // This command waits in a queue, so shutdown does not wait for it.
-    handle
-        .ask(node::Request::Command(letter(b"?").into()), respond())
-        .unwrap();
+    ask(
+        &handle,
+        node::Request::Command(letter(b"?").into()),
+        respond(),
+    )
+    .unwrap();
     handle.stop();
     while !members[follower].is_stopped {
         iterate(&mut members);
     }
     let reported: Vec<_> = received.try_iter().collect();
     assert!(matches!(reported[..], [Ok(_), Ok(_)]), "{reported:?}");
-    let rejected = handle.ask(node::Request::Command(letter(b"b").into()), respond());
+    let rejected = ask(
+        &handle,
+        node::Request::Command(letter(b"b").into()),
+        respond(),
+    );
     assert_eq!(rejected, Err(Failure::ShuttingDown));
     let saved = Log::inspect(&members[follower].disk).unwrap().unwrap();
     assert!(saved.recovered.hard_state.commit >= handle.status().applied);
@@ -194,18 +213,24 @@ fn priority_commands_run_before_other_commands() {
     let mut member = Member::leading();
     let handle = member.handle.clone();
     let (respond, received) = responders();
-    handle
-        .ask(node::Request::Command(letter(b"a").into()), respond())
-        .unwrap();
-    handle
-        .ask(node::Request::Command(letter(b"b").into()), respond())
-        .unwrap();
-    handle
-        .ask(
-            node::Request::PriorityCommand(letter(b"c").into()),
-            respond(),
-        )
-        .unwrap();
+    ask(
+        &handle,
+        node::Request::Command(letter(b"a").into()),
+        respond(),
+    )
+    .unwrap();
+    ask(
+        &handle,
+        node::Request::Command(letter(b"b").into()),
+        respond(),
+    )
+    .unwrap();
+    ask(
+        &handle,
+        node::Request::PriorityCommand(letter(b"c").into()),
+        respond(),
+    )
+    .unwrap();
     for _ in 0..3 {
         member.iterate();
     }
@@ -351,10 +376,8 @@ fn requests_per_iteration_are_limited_and_the_rest_follow_immediately() {
     for number in 0..asked {
         let reported = reported.clone();
         let respond: Responder<Register> =
-            Box::new(move |response| reported.send((number, response.is_ok())).unwrap());
-        handle
-            .ask(node::Request::Read(Query::Barrier), respond)
-            .unwrap();
+            Box::new(move |response, _| reported.send((number, response.is_ok())).unwrap());
+        ask(&handle, node::Request::Read(Query::Barrier), respond).unwrap();
     }
     let mut iterations = 0;
     let mut reported = Vec::new();
@@ -386,9 +409,7 @@ fn changes_per_iteration_are_limited_and_the_rest_follow_immediately() {
             ttl_ms: 600_000,
             ..OpenSession::default()
         });
-        handle
-            .ask(node::Request::Command(open.into()), respond())
-            .unwrap();
+        ask(&handle, node::Request::Command(open.into()), respond()).unwrap();
     }
     while sessions.len() < 3 {
         member.iterate();
@@ -414,12 +435,12 @@ fn changes_per_iteration_are_limited_and_the_rest_follow_immediately() {
             success: (0..keys).map(put).collect(),
             ..Txn::default()
         };
-        handle
-            .ask(
-                node::Request::Command(command::Body::Txn(txn).into()),
-                respond(),
-            )
-            .unwrap();
+        ask(
+            &handle,
+            node::Request::Command(command::Body::Txn(txn).into()),
+            respond(),
+        )
+        .unwrap();
     }
     let mut bound = 0;
     while bound < 3 {
@@ -432,9 +453,12 @@ fn changes_per_iteration_are_limited_and_the_rest_follow_immediately() {
             session_id,
             attachment: 0,
         });
-        handle
-            .ask(node::Request::PriorityCommand(close.into()), respond())
-            .unwrap();
+        ask(
+            &handle,
+            node::Request::PriorityCommand(close.into()),
+            respond(),
+        )
+        .unwrap();
     }
     let mut closed = Vec::new();
     while closed.iter().sum::<usize>() < 3 {
@@ -470,9 +494,7 @@ fn commands_that_read_many_keys_are_applied_in_separate_iterations() {
     let handle = member.handle.clone();
     let (respond, received) = responders();
     for puts in puts_of_many(limits::CHANGES_PER_TURN_MAX) {
-        handle
-            .ask(node::Request::Command(puts.into()), respond())
-            .unwrap();
+        ask(&handle, node::Request::Command(puts.into()), respond()).unwrap();
     }
     let mut are_there = 0;
     while are_there < 2 {
@@ -491,12 +513,12 @@ fn commands_that_read_many_keys_are_applied_in_separate_iterations() {
             compares: vec![there],
             ..Txn::default()
         };
-        handle
-            .ask(
-                node::Request::Command(command::Body::Txn(txn).into()),
-                respond(),
-            )
-            .unwrap();
+        ask(
+            &handle,
+            node::Request::Command(command::Body::Txn(txn).into()),
+            respond(),
+        )
+        .unwrap();
     }
     let mut counts = Vec::new();
     while counts.iter().sum::<usize>() < 4 {
@@ -566,7 +588,7 @@ fn copies_and_a_checkpoint_take_turns_while_the_log_is_being_saved() {
     });
     let (before, (respond, _received)) = (handle.status().applied, responders());
     let command = node::Request::Command(letter(b"a").into());
-    leader.ask(command, respond()).unwrap();
+    ask(&leader, command, respond()).unwrap();
 
     // The follower applies the entry, but its save does not finish.
     let mut save = None;
@@ -614,7 +636,7 @@ fn large_commands_wait_for_room_while_small_ones_pass() {
     });
     for body in std::iter::repeat_n(put, 20).chain([delete]) {
         let request = node::Request::Command(body.into());
-        handle.ask(request, respond()).unwrap();
+        ask(&handle, request, respond()).unwrap();
     }
     for _ in 0..3 {
         members[follower].iterate();
@@ -654,8 +676,11 @@ fn a_command_of_the_member_itself_does_not_overtake_a_large_one() {
     for (caller, bytes) in large.chain(small) {
         let request = node::Request::Command(command::Body::OpenSession(open(bytes)).into());
         let reported = reported.clone();
-        let respond = Box::new(move |_| reported.send(bytes).unwrap());
-        member.handle.ask_as(caller, request, respond).unwrap();
+        let respond = Box::new(move |_, _| reported.send(bytes).unwrap());
+        member
+            .handle
+            .ask_in_flow((caller, None), (request, None), respond)
+            .unwrap();
     }
     let mut sizes = Vec::new();
     until("all responses", || {
@@ -706,9 +731,9 @@ fn commands_that_scan_many_keys_let_later_ones_run_in_between() {
     let (reported, order) = mpsc::channel();
     let ask = |member: &Member, body: command::Body, is_scan: bool| {
         let reported = reported.clone();
-        let respond = Box::new(move |_| reported.send(is_scan).unwrap());
+        let respond = Box::new(move |_, _| reported.send(is_scan).unwrap());
         let request = node::Request::Command(body.into());
-        member.handle.ask(request, respond).unwrap();
+        ask(&member.handle, request, respond).unwrap();
     };
     let wait_for = |member: &mut Member, count: usize| {
         let mut responses = Vec::new();

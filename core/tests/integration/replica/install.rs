@@ -95,7 +95,7 @@ fn only_the_leader_retains_the_log_for_a_receiver_and_only_until_it_has_the_entr
     cluster.append_some(leader, 2);
     assert_eq!(needed_after(&cluster, away), Some(at));
     assert_eq!(needed_after(&cluster, NodeId(99)), None);
-    // As `Handle::keep_log_behind` asks.
+    // For an unknown member.
     assert_eq!(needed_after(&cluster, NodeId(0)), Some(at));
 
     cluster.fetched(away);

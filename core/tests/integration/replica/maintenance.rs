@@ -190,7 +190,7 @@ fn one_member_that_holds_the_upgrade_keeps_the_apply_version_of_the_cluster() {
         date_ms: 0,
     };
     let state = State::new(log.identity.cluster);
-    let holding = Replica::new(holds, log.clone(), Some(state), now);
+    let holding = whole_log_replica(holds, log.clone(), Some(state), now);
     cluster.nodes.insert(id, Node::with(holding, log));
     cluster.run_ms(4_000);
     let version = |cluster: &Cluster| {

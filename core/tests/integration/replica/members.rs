@@ -73,7 +73,7 @@ fn a_sole_voter_sends_its_learner_no_entries_before_its_term_is_durable() {
         boot_us,
         date_ms: 0,
     };
-    let mut replica = Replica::<Register>::new(config, log, Some(State::new(7)), at(0));
+    let mut replica = whole_log_replica(config, log, Some(State::new(7)), at(0));
     let sent_in = |replica: &mut Replica<Register>, iterations: std::ops::Range<u64>| -> usize {
         let iterate = |iteration| {
             let begun = replica.begin(at(iteration * 50_000), []).unwrap();

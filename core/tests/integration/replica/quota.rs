@@ -20,7 +20,7 @@ fn raises_alarm(retention: Option<Retention>, live_percent: u64, burst: usize) -
             date_ms: 0,
         },
     );
-    node.replica = Replica::new(config, node.log.clone(), Some(state), now);
+    node.replica = whole_log_replica(config, node.log.clone(), Some(state), now);
     cluster.run_ms(3_000);
     let leader = cluster.leader();
     for key in 0..live_percent {

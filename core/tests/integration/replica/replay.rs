@@ -144,7 +144,7 @@ fn a_member_that_is_elected_during_its_replay_hands_over() {
     let (allowance, state) = (Allowance::default().with_log_cache(0), State::new(7));
     let disk = SimDisk::new();
     let (identity, members) = (node.log.identity.clone(), node.log.membership.clone());
-    let mut log = Log::create(disk.clone(), identity, members).unwrap();
+    let mut log = Log::create(disk.clone(), Layout::default(), identity, members).unwrap();
     let batch = Batch {
         hard_state: Some(node.log.hard_state),
         entries: node.log.entries.clone(),
@@ -156,7 +156,7 @@ fn a_member_that_is_elected_during_its_replay_hands_over() {
         boot_us: cluster.boot_us,
         date_ms: 0,
     };
-    let replica = Replica::bounded(config(&log, 2), allowance, evicted, log, Some(state), now);
+    let replica = Replica::new(config(&log, 2), allowance, evicted, log, Some(state), now);
     *node = Node::with(replica, node.log.clone());
     cluster.run_ms(200);
     cluster.input(leader, Input::HandOver(slow));

@@ -8,7 +8,7 @@ impl Cluster {
         for _ in 0..5 * seconds {
             self.append(self.leader(), "a");
             for (id, node) in &mut self.nodes {
-                node.replica.sync_took(1_000 * ms(*id));
+                node.replica.save_took(1_000 * ms(*id), u64::MAX);
             }
             self.run_ms(200);
         }

@@ -87,7 +87,7 @@ impl Node {
             }
             found == whole.recovered
         };
-        let opened = Log::open_with(damaged, context.settings.layout());
+        let opened = Log::open(damaged, context.settings.layout());
         match opened.map(|it| it.map(|(_, found)| is_same(found))) {
             Err(LogError::Damaged { .. } | LogError::Corrupt { .. }) => {
                 context.tally.fault(Fault::LogDamaged);

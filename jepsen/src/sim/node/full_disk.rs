@@ -11,7 +11,7 @@ use conclave_core::{
 use conclave_primitives::{
     Coordinator,
     coordinator::{Command, Rejection},
-    queue::{Error, Shortage},
+    queue::{self, Shortage},
 };
 use conclave_proto::internal::{NewJob, command::Body, queue_command};
 
@@ -143,7 +143,7 @@ impl Running {
         context: &mut SimContext,
     ) {
         let has_other_cause = match body {
-            AnswerBody::Machine(Err(Rejection::Queue(Error::Full(why, _)))) => {
+            AnswerBody::Machine(Err(Rejection::Queue(queue::Rejection::Full(why, _)))) => {
                 *why != Shortage::FreeSpace
             }
             AnswerBody::NoSpace => {

@@ -64,7 +64,7 @@ impl Node {
             voters: membership.voters().collect(),
             ..Membership::default()
         };
-        if let Err(error) = Log::create_with(
+        if let Err(error) = Log::create(
             disk.clone(),
             context.settings.layout(),
             identity,
@@ -113,7 +113,7 @@ impl Node {
             Ok(None) => return context.checks.node_failed(self.index, &"log is missing"),
             Err(error) => return context.checks.node_failed(self.index, &error),
         };
-        let state = match checkpoint::restore_with(&mut self.checkpoints, &recovered, &evicted) {
+        let state = match checkpoint::restore(&mut self.checkpoints, &recovered, &evicted) {
             Ok(state) => state,
             Err(error) => return context.checks.node_failed(self.index, &error),
         };
@@ -134,7 +134,7 @@ impl Node {
         let allowance = Allowance::default().with_log_cache(context.settings.log_cache_bytes);
         let now = self.clocks(context);
         let saved_commit = recovered.hard_state.commit;
-        let mut replica = Replica::bounded(config, allowance, evicted, recovered, state, now);
+        let mut replica = Replica::new(config, allowance, evicted, recovered, state, now);
         draw_priority(&mut replica, context);
         let packs = self.open_packs(&mut replica, saved_commit, context);
         context.checks.has_status(self.index, replica.status());
@@ -196,7 +196,7 @@ impl Node {
         if context.settings.log_cache_bytes < u64::MAX {
             return Log::open_lazily(self.disk.clone(), context.settings.layout());
         }
-        let opened = Log::open_with(self.disk.clone(), context.settings.layout())?;
+        let opened = Log::open(self.disk.clone(), context.settings.layout())?;
         Ok(opened.map(|(log, recovered)| (log, recovered, Evicted::default())))
     }
 

@@ -12,6 +12,7 @@ use conclave_core::{
 use conclave_primitives::{
     Coordinator,
     coordinator::{self, Event},
+    queue,
     queue::{Query, QueryResult, Reply, Taken},
 };
 use conclave_proto::internal::{JobClaim, QueueCommand, queue_command::Command};
@@ -76,12 +77,14 @@ impl Claims {
         for event in &applied.events {
             match &event.body {
                 SessionEventBody::SessionEnded(_) => facts.ended_sessions.insert(event.session.0),
-                SessionEventBody::Machine(Event::ClaimEnded(ended, _)) => {
+                SessionEventBody::Machine(Event::Queue(queue::Event::ClaimEnded(ended, _))) => {
                     facts.announced.insert((claim(ended), event.session.0))
                 }
-                SessionEventBody::Machine(Event::Queue(job)) => facts
+                SessionEventBody::Machine(Event::Queue(queue::Event::Changed {
+                    number, ..
+                })) => facts
                     .changed
-                    .insert(job.number, token(state, job.number))
+                    .insert(*number, token(state, *number))
                     .is_none(),
                 _ => false,
             };

@@ -15,7 +15,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{self, Detailed, Notice, slots},
+    contention::{self, Detailed, slots},
     coordinator::{Event, Query, QueryResult},
 };
 use conclave_proto::internal::primitive_command::Contention;
@@ -110,10 +110,12 @@ impl Fleet {
                 }
                 SessionEventBody::Machine(Event::Contention(notice)) => {
                     match (notice, index_of(notice.name())) {
-                        (Notice::SlotGranted(_), Some(index)) => {
+                        (contention::Event::SlotGranted(_), Some(index)) => {
                             self.checker.granted(value, index, now_ms)?
                         }
-                        (Notice::StepDown(_), Some(index)) => _ = self.checker.let_go(value, index),
+                        (contention::Event::StepDown(_), Some(index)) => {
+                            _ = self.checker.let_go(value, index)
+                        }
                         _ => {}
                     }
                 }

@@ -11,7 +11,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{Notice, Reply, Response},
+    contention::{self, Reply},
     coordinator,
     name::session_of,
 };
@@ -96,14 +96,14 @@ impl Excerpt {
         }
     }
 
-    fn succeeded(&mut self, at: Revision, command: Contention, reply: &Response) -> Option<()> {
+    fn succeeded(&mut self, at: Revision, command: Contention, reply: &Reply) -> Option<()> {
         match (command, reply) {
             (Contention::ElectResign(it), _) => self.at(at, it.name)?.resigned.push(it.token),
             (Contention::LockCancel(it), _) => self.at(at, it.name)?.gone.push(it.session_id),
-            (Contention::LockForceRelease(it), Response::Replied(Reply::ForceReleased(holder))) => {
+            (Contention::LockForceRelease(it), Reply::ForceReleased(holder)) => {
                 self.at(at, it.name)?.forced.push(holder.token);
             }
-            (Contention::ElectTransfer(it), Response::Transferring(transfer)) => {
+            (Contention::ElectTransfer(it), Reply::Transferring(transfer)) => {
                 let successor = session_of(&transfer.successor)?;
                 self.at(at, it.name)?
                     .transfers
@@ -140,10 +140,7 @@ impl Excerpt {
     fn reported(&mut self, applied: &Applied<Coordinator>) {
         for wait in &applied.resolved {
             let token = match &wait.result {
-                Ok(coordinator::Reply::Contention(Response::Replied(Reply::Granted {
-                    token,
-                    ..
-                }))) => Some(*token),
+                Ok(coordinator::Reply::Contention(Reply::Granted { token, .. })) => Some(*token),
                 _ => None,
             };
             if let Some(change) = self.at(wait.revision, &wait.place.key) {
@@ -160,8 +157,12 @@ impl Excerpt {
                 }
                 SessionEventBody::Machine(coordinator::Event::Contention(notice)) => {
                     match (self.at(event.revision, notice.name()), notice) {
-                        (Some(change), Notice::StepDown(it)) => change.asked.push(it.token),
-                        (Some(change), Notice::SlotGranted(it)) => change.granted.push(it.token),
+                        (Some(change), contention::Event::StepDown(it)) => {
+                            change.asked.push(it.token)
+                        }
+                        (Some(change), contention::Event::SlotGranted(it)) => {
+                            change.granted.push(it.token)
+                        }
                         _ => {}
                     }
                 }

@@ -13,9 +13,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{
-        Error::Rejected, Event as LockEvent, Notice::Happened, Rejection, Reply, Response::Replied,
-    },
+    contention::{Event as LockEvent, Rejection, Reply},
     coordinator,
 };
 use conclave_proto::internal::{
@@ -152,8 +150,8 @@ impl Excerpt {
             Outcome::Done(_) => return,
         };
         let reply = match result {
-            Ok(coordinator::Reply::Contention(Replied(reply))) => reply,
-            Err(coordinator::Rejection::Contention(Rejected(Rejection::Held))) => {
+            Ok(coordinator::Reply::Contention(reply)) => reply,
+            Err(coordinator::Rejection::Contention(Rejection::Held)) => {
                 let busy = acquire_of(&command).map(|it| Fact::Busy(it.locks));
                 return self.facts.extend(busy.map(|it| (revision, it)));
             }
@@ -260,9 +258,10 @@ fn reported(applied: &Applied<Coordinator>, revision: Revision) -> impl Iterator
     let events = applied.events.iter();
     let events = events.filter(move |event| event.revision == revision);
     waits.chain(events.filter_map(|event| match &event.body {
-        SessionEventBody::Machine(coordinator::Event::Contention(Happened(
-            LockEvent::GrantLost { grant, .. },
-        ))) => lock_of(&grant.key).map(|_| Fact::Failed(grant.token)),
+        SessionEventBody::Machine(coordinator::Event::Contention(LockEvent::GrantLost {
+            grant,
+            ..
+        })) => lock_of(&grant.key).map(|_| Fact::Failed(grant.token)),
         _ => None,
     }))
 }

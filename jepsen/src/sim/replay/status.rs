@@ -10,7 +10,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator, coordinator,
-    queue::{Error, Query, QueryResult, Rejection, Reply, Status as Stage, Taken, Which},
+    queue::{Query, QueryResult, Rejection, Reply, Status as Stage, Taken, Which},
 };
 use conclave_proto::internal::{
     Entry, Job, JobClaim, PrimitiveCommand, QueueCommand, QueueFinish, command::Body,
@@ -251,9 +251,11 @@ fn response_to(finish: &QueueFinish, body: &AnswerBody<Coordinator>) -> Response
         }
         AnswerBody::Machine(Ok(_)) => Response::FollowedUp,
         AnswerBody::NoSpace
-        | AnswerBody::Machine(Err(coordinator::Rejection::Queue(
-            Error::Full(..) | Error::Rejected(Rejection::Full(_)),
-        ))) if !finish.jobs.is_empty() => Response::Full,
+        | AnswerBody::Machine(Err(coordinator::Rejection::Queue(Rejection::Full(..))))
+            if !finish.jobs.is_empty() =>
+        {
+            Response::Full
+        }
         other => Response::Failed(format!("{other:?}")),
     }
 }

@@ -3,7 +3,7 @@
 
 use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, replica::AnswerBody, requests::NotRun};
-use conclave_primitives::{barrier::Rejection, contention::Error::Rejected, coordinator};
+use conclave_primitives::{barrier::Rejection, coordinator};
 use conclave_proto::internal::{BarrierCommand, WithdrawRequest, command::Body};
 
 use crate::{
@@ -159,7 +159,7 @@ impl Paced for BarrierClient {
             (Outcome::Refused(FinalRejection::Rejected(why)), _) => match why {
                 coordinator::Rejection::Barrier(_) => self.decided(end_of(Err(&why)), context),
                 // It was withdrawn before it arrived.
-                coordinator::Rejection::Contention(Rejected(Cancelled)) => {
+                coordinator::Rejection::Contention(Cancelled) => {
                     self.decided(Some(End::Withdrawn), context);
                 }
                 _ => self.session = None,

@@ -18,9 +18,7 @@ use conclave_core::{
     session::EndReason,
 };
 use conclave_primitives::{
-    contention::{
-        Error::Rejected, Event as LockEvent, LossReason as GrantLoss, Notice::Happened, Rejection,
-    },
+    contention::{Event as LockEvent, LossReason as GrantLoss, Rejection},
     coordinator,
 };
 use conclave_proto::internal::{CloseSession, OpenSession, Request, command};
@@ -245,7 +243,7 @@ impl LockClient {
             }
             (
                 Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
-                    Rejected(Rejection::SessionEnded(reason)),
+                    Rejection::SessionEnded(reason),
                 ))),
                 _,
             ) => {
@@ -274,9 +272,10 @@ impl LockClient {
                     session.state.ended(now, loss(reason));
                 }
             }
-            SessionEventBody::Machine(coordinator::Event::Contention(Happened(
-                LockEvent::GrantLost { grant, reason },
-            ))) => {
+            SessionEventBody::Machine(coordinator::Event::Contention(LockEvent::GrantLost {
+                grant,
+                reason,
+            })) => {
                 let (lock, token) = (lock_of(&grant.lock, context), grant.token);
                 if self.lose_grant(token, context) && !matches!(reason, GrantLoss::SessionEnded(_))
                 {
@@ -381,7 +380,7 @@ impl LockClient {
         let has_space = !has_no_space(&reply);
         let (outcome, hint) = outcome(reply);
         if let Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
-            Rejected(Rejection::SessionEnded(reason)),
+            Rejection::SessionEnded(reason),
         ))) = &outcome
             && let Some(session) = &mut self.session
         {

@@ -4,7 +4,7 @@
 use conclave_core::replica::AnswerBody;
 use conclave_primitives::{
     coordinator::{self, Rejection},
-    queue::{Error, Reply as QueueReply},
+    queue::{self, Reply as QueueReply},
 };
 use conclave_proto::internal::{
     CounterAdd, CounterCommand, JobClaim, JobNack, NewJob, QueueFinish, QueuePurge, QueuePut,
@@ -155,7 +155,7 @@ fn new_counter(number: u64) -> CallBody {
 pub(super) fn is_full(reply: &Reply) -> bool {
     matches!(reply, Reply::Answer(response) if matches!(
         response.body,
-        AnswerBody::Machine(Err(Rejection::Queue(Error::Full(..))))
+        AnswerBody::Machine(Err(Rejection::Queue(queue::Rejection::Full(..))))
     ))
 }
 

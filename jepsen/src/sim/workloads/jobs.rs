@@ -5,7 +5,7 @@ use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, replica::AnswerBody, requests::NotRun};
 use conclave_primitives::{
     coordinator,
-    queue::{Error, Rejection, Reply as QueueReply, Taken},
+    queue::{Rejection, Reply as QueueReply, Taken},
 };
 use conclave_proto::internal::{
     JobClaim, JobNack, NewJob, Queue, QueueCommand, QueueConfigure, QueueFinish, QueuePut,
@@ -463,8 +463,8 @@ impl Paced for JobClient {
             },
             (Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Queue(why))), _) => {
                 match why {
-                    Error::Rejected(Rejection::StaleClaims(_)) => self.rejected(true, context),
-                    Error::Full(..) => self.rejected(false, context),
+                    Rejection::StaleClaims(_) => self.rejected(true, context),
+                    Rejection::Full(..) => self.rejected(false, context),
                     _ => self.lost(),
                 }
             }

@@ -19,7 +19,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{Error, Response},
+    contention::{self, Rejection},
     coordinator,
 };
 
@@ -52,8 +52,8 @@ fn value_of(session: i64) -> Bytes {
 #[derive(Debug)]
 enum End {
     Opened(i64),
-    Succeeded(Response),
-    Rejected(Error),
+    Succeeded(contention::Reply),
+    Rejected(Rejection),
     /// The quota is used up, or the upgrade unfinished.
     Unavailable,
     Other(Box<Answer<Coordinator>>),

@@ -3,7 +3,7 @@
 use conclave_client::requests::Outcome;
 use conclave_core::replica::{Answer, AnswerBody, Query};
 use conclave_primitives::{
-    contention::{Error::Rejected, Query as LockQuery, QueryResult as LockResult, Rejection},
+    contention::{Query as LockQuery, QueryResult as LockResult, Rejection},
     coordinator,
 };
 use conclave_proto::internal::{
@@ -166,7 +166,7 @@ impl Paced for Operator {
             (
                 Outcome::Answered(_)
                 | Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
-                    Rejected(Rejection::NotHeld),
+                    Rejection::NotHeld,
                 ))),
                 _,
             ) => {}

@@ -11,11 +11,7 @@ use conclave_core::{
     limits,
     replica::{Answer, AnswerBody},
 };
-use conclave_primitives::{
-    Coordinator,
-    contention::{Reply as LockReply, Response::Replied},
-    coordinator,
-};
+use conclave_primitives::{Coordinator, contention::Reply as LockReply, coordinator};
 use conclave_proto::internal::{DeleteRange, LockAcquire, LockCancel, command, primitive_command};
 
 use crate::sim::{
@@ -186,9 +182,10 @@ impl PlainClient {
             }
             (
                 InFlight::Lock(lock),
-                AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
-                    LockReply::Granted { key, token },
-                )))),
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
+                    key,
+                    token,
+                }))),
                 Some(lease),
             ) => {
                 lease.renewed(pending.sent_us);

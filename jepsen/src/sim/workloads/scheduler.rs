@@ -1,7 +1,7 @@
 //! The schedule workload: repeatedly declares a schedule, supplies its run times as the leader's
 //! server does, and deletes the jobs that it enqueues.
 
-use conclave_core::{APPLY_VERSION, replica::AnswerBody};
+use conclave_core::{apply_version::APPLY_VERSION, replica::AnswerBody};
 use conclave_primitives::{
     coordinator,
     queue::{Interval, Query, QueryResult, Which, more_dates},

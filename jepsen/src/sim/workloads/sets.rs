@@ -9,7 +9,7 @@ use bytes::Bytes;
 use conclave_client::requests::{Outcome, Requests};
 use conclave_core::{ids::SessionId, limits, replica::AnswerBody, requests::NotRun};
 use conclave_primitives::{
-    contention::{Error::Rejected, Rejection, Reply as LockReply, Response::Replied},
+    contention::{Rejection, Reply as LockReply},
     coordinator,
 };
 use conclave_proto::internal::{
@@ -270,7 +270,7 @@ impl SetClient {
         context: &mut SimContext,
     ) {
         let reply = match body {
-            AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(reply)))) => Some(reply),
+            AnswerBody::Machine(Ok(coordinator::Reply::Contention(reply))) => Some(reply),
             AnswerBody::SessionOpened { session, .. } => {
                 (self.session, self.requests) = (session.0, Requests::default());
                 self.step = Step::Idle;
@@ -373,9 +373,10 @@ impl Paced for SetClient {
         }
         match outcome(reply) {
             (Outcome::Answered(response), _) => match response.body {
-                AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
-                    LockReply::Granted { key, token },
-                )))) => {
+                AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
+                    key,
+                    token,
+                }))) => {
                     let until_us = pending.sent_us + TRUSTED_US;
                     let grant = Grant {
                         key,
@@ -387,9 +388,7 @@ impl Paced for SetClient {
                 body => self.handle_response(body, context),
             },
             (
-                Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
-                    Rejected(why),
-                ))),
+                Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(why))),
                 _,
             ) => self.rejected(&why, context),
             (Outcome::Refused(FinalRejection::NotRun(NotRun::UpgradeUnfinished)), _) => {

@@ -44,7 +44,6 @@ pub struct Query {
 
 /// The response to a [`Query`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Page {
     /// The slots that have members, sorted by name.
     pub slots: Vec<Summary>,
@@ -55,20 +54,15 @@ pub struct Page {
     /// How many names were examined and omitted.
     pub skipped: usize,
     /// For a query with a name: the first slots that no member can get.
-    #[doc(hidden)]
     pub blocked: Vec<Blocked>,
     /// For a query with a name: the first drained values that have no member.
-    #[doc(hidden)]
     pub drained_absent: Vec<Bytes>,
     /// For a query without a name: how many instances of all slots and elections are penalized.
-    #[doc(hidden)]
     pub benched_instances: usize,
 }
 
 /// A slot whose election begins with another key than a member's.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub struct Blocked {
     /// The slot.
     pub index: u32,
@@ -80,7 +74,6 @@ pub struct Blocked {
 
 /// The slots of one name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Summary {
     /// Their name.
     pub name: String,
@@ -93,13 +86,11 @@ pub struct Summary {
     /// The number of members.
     pub members: u32,
     /// How many of them are penalized.
-    #[doc(hidden)]
     pub benched: u32,
 }
 
 /// A member in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Member {
     /// Its session.
     pub session: SessionId,
@@ -116,10 +107,8 @@ pub struct Member {
     /// Whether it is about to leave.
     pub is_draining: bool,
     /// While it lasts, new slots go to others first.
-    #[doc(hidden)]
     pub bench: Bench,
     /// Whether an operator has drained its value.
-    #[doc(hidden)]
     pub is_drained: bool,
 }
 

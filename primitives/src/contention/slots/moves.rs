@@ -12,7 +12,7 @@ use conclave_proto::internal::{Instance, SlotsDrain};
 use super::{amend, index::Slot, slot_key};
 use crate::{
     contention::{
-        Contenders, Error, Obstacle, Response,
+        Contenders, Obstacle, Rejection, Reply,
         instances::{self, InstanceId, Role},
     },
     name::validate_name,
@@ -87,7 +87,7 @@ pub(crate) fn drain(
         value,
         resume,
     }: SlotsDrain,
-) -> Result<Response, Error> {
+) -> Result<Reply, Rejection> {
     validate_name(&name)?;
     let name = name.as_bytes();
     let id = Role::Member.instance(&value);
@@ -113,7 +113,7 @@ pub(crate) fn drain(
     if pool.is_none() {
         limit_drain(context, name, id);
     }
-    Ok(Response::Left)
+    Ok(Reply::Left)
 }
 
 /// If this instance is drained, lets that end unless the instance has a member a week from now.

@@ -32,7 +32,7 @@ use prost::Message as _;
 
 use super::Commands;
 use crate::queue::{
-    Error,
+    Rejection,
     conflict::Conflict,
     index::{
         JobNumber,
@@ -83,7 +83,7 @@ impl Commands<'_, '_> {
     ///
     /// Returns whether the job [joins late](crate::queue::queries::deletion): it is held, and its
     /// own batch already has waiters.
-    pub(in crate::queue) fn hold(&mut self, job: &mut NewJob) -> Result<bool, Error> {
+    pub(in crate::queue) fn hold(&mut self, job: &mut NewJob) -> Result<bool, Rejection> {
         job.after.sort_unstable();
         job.after.dedup();
         job.after.retain(|name| self.is_unfinished(name));

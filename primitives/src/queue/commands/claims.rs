@@ -23,7 +23,7 @@ use crate::{
     invariant::check,
     name::validate_name,
     queue::{
-        Error, Rejection, Reply, Taken,
+        Rejection, Reply, Taken,
         index::{
             JobNumber,
             claim_order::{Pick, picks},
@@ -88,7 +88,7 @@ impl Commands<'_, '_> {
         session: SessionId,
         request: u64,
         take: QueueTake,
-    ) -> Result<Outcome<Reply>, Error> {
+    ) -> Result<Outcome<Reply>, Rejection> {
         let names = || named(&take.queue, &take.more_queues);
         names()
             .try_for_each(validate_name)

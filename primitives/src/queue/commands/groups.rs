@@ -11,7 +11,7 @@ use crate::{
     Invalid,
     name::validate_name,
     queue::{
-        Error, Rejection, Taken, cost,
+        Rejection, Taken, cost,
         group_record::{self, UNTIL_RESUMED},
         index::{entry::Entry, jobs_of_queue::QueueIndex},
         rate,
@@ -24,7 +24,7 @@ impl Commands<'_, '_> {
     pub(in crate::queue) fn configure_group(
         &mut self,
         change: &QueueConfigureGroup,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         let QueueConfigureGroup { queue, group, .. } = change;
         validate_name(queue).map_err(Rejection::Invalid)?;
         validate_group(group).map_err(Rejection::Invalid)?;
@@ -79,7 +79,7 @@ impl Commands<'_, '_> {
         queue: &str,
         group: &str,
         growth: &mut Growth,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         let index = self.index.queue(queue);
         let is_reserved = index.is_some_and(|index| index.groups.reserves_record(group));
         if is_reserved || self.group_record(queue, group).is_some() {

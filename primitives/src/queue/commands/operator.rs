@@ -18,7 +18,7 @@ use super::{
 use crate::{
     name::validate_name,
     queue::{
-        Error, Rejection, Reply,
+        Rejection, Reply,
         index::{JobNumber, jobs_of_queue::QueueIndex},
         space::Growth,
         status::{Stage, Status},
@@ -113,7 +113,7 @@ impl Commands<'_, '_> {
     }
 
     /// Requeues some dead jobs of a queue, in one bounded step.
-    pub(in crate::queue) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Error> {
+    pub(in crate::queue) fn redrive(&mut self, redrive: &QueueRedrive) -> Result<Reply, Rejection> {
         if redrive.up_to == 0 {
             self.record_redrive(&redrive.queue);
         }
@@ -194,7 +194,7 @@ impl Commands<'_, '_> {
 
     /// Deletes some unclaimed jobs of a queue, in one bounded step. `with_settings` also deletes
     /// claimed jobs and, after the last step, the queue itself.
-    pub(in crate::queue) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Error> {
+    pub(in crate::queue) fn purge(&mut self, purge: &QueuePurge) -> Result<Reply, Rejection> {
         if purge.up_to == 0 {
             self.record_purge(purge);
         }
@@ -300,7 +300,7 @@ impl Commands<'_, '_> {
         dead_only: bool,
         order: Order,
         mut change: impl FnMut(&mut Self, JobNumber) -> bool,
-    ) -> Result<Reply, Error> {
+    ) -> Result<Reply, Rejection> {
         validate_name(queue).map_err(Rejection::Invalid)?;
         let up_to = or(up_to, self.newest());
         let stage = dead_only.then_some(Stage::Dead);

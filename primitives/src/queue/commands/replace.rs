@@ -28,7 +28,7 @@ use prost::Message as _;
 
 use super::{Commands, or};
 use crate::queue::{
-    Error,
+    Rejection,
     index::JobNumber,
     payload,
     space::{Gain, Growth},
@@ -50,7 +50,7 @@ impl Commands<'_, '_> {
         number: JobNumber,
         new: Job,
         growth: &mut Growth,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         let key = stored::job_key(number);
         let record = self.context.records.get(&key);
         let record = record.expect("a job that holds a key has a record");

@@ -13,7 +13,7 @@ use super::{
     Commands, after, batches::Exit, progress::Unsaved, replace::restarted, stored_date_ms,
 };
 use crate::queue::{
-    Error, Rejection, Reply,
+    Rejection, Reply,
     index::JobNumber,
     space::{Gain, Growth},
     stored, suspects,
@@ -24,7 +24,7 @@ type Reported = Result<(), JobClaim>;
 
 impl Commands<'_, '_> {
     /// Saves progress, and then applies the rest of a report, which that never makes fail.
-    pub(in crate::queue) fn finish(&mut self, mut finish: QueueFinish) -> Result<Reply, Error> {
+    pub(in crate::queue) fn finish(&mut self, mut finish: QueueFinish) -> Result<Reply, Rejection> {
         if finish.progress.is_empty() {
             return self.apply_reports(finish);
         }
@@ -40,7 +40,7 @@ impl Commands<'_, '_> {
 
     /// Ends and extends claims, and enqueues new jobs. If there are new jobs and any claim is
     /// stale, nothing is applied.
-    fn apply_reports(&mut self, finish: QueueFinish) -> Result<Reply, Error> {
+    fn apply_reports(&mut self, finish: QueueFinish) -> Result<Reply, Rejection> {
         let QueueFinish {
             acks,
             nacks,
@@ -263,7 +263,6 @@ impl Commands<'_, '_> {
 }
 
 /// The duration of a snooze with this delay. That of a group is kept within a safe range.
-#[doc(hidden)]
 pub fn snooze_ms(delay_ms: u64, is_of_group: bool) -> u64 {
     if is_of_group {
         delay_ms.clamp(limits::GROUP_SNOOZE_MS_MIN, limits::GROUP_SNOOZE_MS_MAX)

@@ -12,7 +12,7 @@ use super::{Commands, Numbers, or};
 use crate::{
     name::validate_name,
     queue::{
-        Error, Rejection,
+        Rejection,
         conflict::{Conflict, check_job},
         cost,
         history::Run,
@@ -27,7 +27,7 @@ use crate::{
 const RUN_TIMES_MAX: usize = 64;
 
 impl Commands<'_, '_> {
-    pub(in crate::queue) fn schedule(&mut self, schedule: QueueSchedule) -> Result<(), Error> {
+    pub(in crate::queue) fn schedule(&mut self, schedule: QueueSchedule) -> Result<(), Rejection> {
         validate_name(&schedule.name).map_err(Rejection::Invalid)?;
         let key = stored::schedule_key(&schedule.name);
         let name = schedule.name;
@@ -158,7 +158,7 @@ impl Commands<'_, '_> {
     }
 
     /// Enqueues a schedule's job now. Returns no number if there is no such schedule.
-    pub(in crate::queue) fn run_schedule(&mut self, name: &str) -> Result<Numbers, Error> {
+    pub(in crate::queue) fn run_schedule(&mut self, name: &str) -> Result<Numbers, Rejection> {
         let Some(record) = self.context.records.get(&stored::schedule_key(name)) else {
             return Ok(Numbers::default());
         };

@@ -10,7 +10,7 @@ use super::{Commands, or};
 use crate::{
     name::validate_name,
     queue::{
-        Error, Rejection,
+        Rejection,
         conflict::check_settings,
         cost,
         index::jobs_of_queue::QueueIndex,
@@ -90,7 +90,10 @@ pub(in crate::queue) fn with_defaults(job: Job, policy: QueuePolicy) -> Job {
 }
 
 impl Commands<'_, '_> {
-    pub(in crate::queue) fn configure(&mut self, configure: QueueConfigure) -> Result<(), Error> {
+    pub(in crate::queue) fn configure(
+        &mut self,
+        configure: QueueConfigure,
+    ) -> Result<(), Rejection> {
         let queue = &configure.queue;
         validate_name(queue).map_err(Rejection::Invalid)?;
         let before = self.index.settings(queue);
@@ -117,7 +120,11 @@ impl Commands<'_, '_> {
     }
 
     /// Stores the default settings of a queue that has none, so that it exists even when empty.
-    pub(super) fn create_queue(&mut self, queue: &str, growth: &mut Growth) -> Result<(), Error> {
+    pub(super) fn create_queue(
+        &mut self,
+        queue: &str,
+        growth: &mut Growth,
+    ) -> Result<(), Rejection> {
         let key = stored::queue_key(queue);
         if self.context.records.get(&key).is_none() {
             self.make_room_for_queue(queue, growth)?;
@@ -127,7 +134,7 @@ impl Commands<'_, '_> {
     }
 
     /// Counts the index and the settings of a queue that is not stored yet.
-    fn make_room_for_queue(&self, queue: &str, growth: &mut Growth) -> Result<(), Error> {
+    fn make_room_for_queue(&self, queue: &str, growth: &mut Growth) -> Result<(), Rejection> {
         let index = self.index.queue(queue);
         if index.is_some_and(QueueIndex::is_stored) {
             return Ok(());
@@ -138,7 +145,12 @@ impl Commands<'_, '_> {
 
     /// If the new settings have another group rate, notes that in them, which makes the records of
     /// the [groups](crate::queue::index::groups) due. A first rate needs space for those records.
-    fn change_group_rate(&self, queue: &str, old: &Queue, new: &mut Queue) -> Result<(), Error> {
+    fn change_group_rate(
+        &self,
+        queue: &str,
+        old: &Queue,
+        new: &mut Queue,
+    ) -> Result<(), Rejection> {
         let bucket = |settings: &Queue| settings.group_rate.and_then(Bucket::of_group);
         if bucket(old) == bucket(new) {
             return Ok(());

@@ -31,7 +31,6 @@ const SPAN: u64 = 1 << 60;
 impl JobInfo {
     /// The job's position in a deletion: deleting jobs by ascending rank starts none of them. A
     /// rank is above 0 and below 2^63.
-    #[doc(hidden)]
     pub fn deletion_rank(&self) -> u64 {
         let number = self.number.min(SPAN - 1);
         let obstacles = self.job.obstacles.as_ref();

@@ -29,7 +29,6 @@ const BYTES_PER_LOOKUP: usize = 64;
 
 /// What to search for. All conditions must hold. Start from [`Search::default`] and set fields.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Search {
     /// The queue's name.
     pub queue: String,
@@ -53,10 +52,8 @@ pub struct Search {
     pub body_bytes_max: usize,
     /// Whether to examine the retained jobs instead, the last to finish first. Of the conditions,
     /// only `body`, `group` and `key` then apply, and `cursor` takes the place of the step's range.
-    #[doc(hidden)]
     pub finished: bool,
     /// Where the previous step of such a search has ended.
-    #[doc(hidden)]
     pub cursor: Option<Cursor>,
 }
 
@@ -77,7 +74,6 @@ impl SearchStep {
 
 /// The result of one step.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Found {
     /// The matches, sorted by number. A job with a payload is only a candidate, whose body and
     /// headers are unchecked, and may come on top of the limit.
@@ -93,7 +89,6 @@ pub struct Found {
     /// The size of the examined jobs.
     pub(crate) bytes: usize,
     /// Where a search of retained jobs continues; `None` at its end.
-    #[doc(hidden)]
     pub cursor: Option<Cursor>,
 }
 
@@ -174,13 +169,11 @@ impl Read<SearchStep> for Queues {
 
 impl Search {
     /// The most matches that a step should report.
-    #[doc(hidden)]
     pub fn matches_max(&self) -> usize {
         at_most(self.limit, limits::JOBS_TAKEN_MAX)
     }
 
     /// Whether a job has the body and headers. A step cannot tell that for a job with a payload.
-    #[doc(hidden)]
     pub fn has_contents(&self, job: &Job) -> bool {
         Matcher::new(self).has_contents(job)
     }

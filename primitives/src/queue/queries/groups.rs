@@ -30,7 +30,6 @@ const GROUPS_PER_LOOKUP: usize = 8;
 
 /// A query for one step of a list of groups.
 #[derive(Clone, Debug, Default)]
-#[doc(hidden)]
 pub struct GroupQuery {
     /// The queue's name.
     pub queue: String,
@@ -48,7 +47,6 @@ pub struct GroupQuery {
 
 /// The result of one step.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[doc(hidden)]
 pub struct GroupPage {
     /// Sorted by name, or by descending backlog and then by name.
     pub groups: Vec<GroupInfo>,

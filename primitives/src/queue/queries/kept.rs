@@ -24,7 +24,6 @@ use crate::queue::{
 
 /// Where a search of retained jobs continues. As text, it is opaque to clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Cursor(AgeKey);
 
 impl fmt::Display for Cursor {

@@ -5,21 +5,18 @@ use conclave_core::{
     limits,
     machine::View,
 };
-use conclave_proto::internal::{JobObstacles, JobState, Queue, QueueObstacles};
+use conclave_proto::internal::{JobObstacles, JobState};
 
 use super::{groups, stuck};
 use crate::{
     permissions::Kind,
     primitive::Read,
     queue::{
-        Counts, Query, QueueInfo, Queues, Totals,
+        Counts, Queues,
         index::{Index, JobNumber, group::Group},
         stored,
     },
 };
-
-/// [`Query`] is exhaustive, so it names a batch as a queue with this reserved prefix.
-const PREFIX: &str = "_conclave/batch/";
 
 /// Queries a batch. Finds nothing once it has finished and released all jobs.
 #[derive(Clone, Debug)]
@@ -34,7 +31,6 @@ impl BatchQuery {
 
 /// The progress of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BatchInfo {
     /// Its unfinished jobs.
     pub counts: Counts,
@@ -51,7 +47,6 @@ pub struct BatchInfo {
     /// How many jobs are held for it.
     pub awaited_by: usize,
     /// One of its jobs that cannot start, and the dead job that is the cause.
-    #[doc(hidden)]
     pub stuck: Option<(JobNumber, JobNumber)>,
 }
 
@@ -76,20 +71,6 @@ impl Read<BatchQuery> for Queues {
     }
 }
 
-impl Query {
-    /// Like [`BatchQuery`]. The result has one [`QueueInfo`], or none if the batch has finished and
-    /// released all jobs: `counts` are its unfinished jobs, `totals` has `put`, `done` and
-    /// `cancelled`, and `waits` is the number of jobs that are held for it.
-    pub fn batch(name: &str) -> Self {
-        Self::Queue(format!("{PREFIX}{name}"))
-    }
-}
-
-/// The batch that a [`Query::Queue`] stands for, if any.
-pub(in crate::queue) fn batch_of(queue: &str) -> Option<&str> {
-    queue.strip_prefix(PREFIX)
-}
-
 fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<BatchInfo> {
     let batch = index.batches.get(name);
     let batch = batch.filter(|it| it.counts.sum() + it.waiter_count() > 0)?;
@@ -104,39 +85,6 @@ fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<BatchInfo> {
         first_dead: batch.dead.first().copied(),
         awaited_by: batch.waiter_count(),
         stuck: stuck::in_batch(index, name),
-    })
-}
-
-/// The result of [`Query::batch`].
-pub(in crate::queue) fn batch_as_queue(
-    index: &Index,
-    view: View<'_>,
-    name: &str,
-) -> Option<QueueInfo> {
-    let batch = batch_info(index, view, name)?;
-    Some(QueueInfo {
-        name: name.to_owned(),
-        counts: batch.counts,
-        totals: Totals {
-            put: batch.added,
-            done: batch.done,
-            cancelled: batch.cancelled,
-            ..Totals::default()
-        },
-        waits: batch.awaited_by,
-        settings: Queue {
-            obstacles: Some(QueueObstacles {
-                held: batch.held as u64,
-                first_dead: batch.first_dead.unwrap_or(0),
-                ..QueueObstacles::default()
-            }),
-            ..Queue::default()
-        },
-        bytes: 0,
-        oldest_ready_ms: None,
-        is_idle: false,
-        at_concurrency_limit: false,
-        at_rate_limit: false,
     })
 }
 

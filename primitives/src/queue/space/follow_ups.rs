@@ -38,7 +38,7 @@ use conclave_proto::internal::{NewJob, job_state::State};
 
 use super::{Gain, Growth, growth::Resource};
 use crate::queue::{
-    Error, Numbers, Shortage,
+    Numbers, Rejection, Shortage,
     commands::Commands,
     cost,
     index::{Index, JobNumber},
@@ -100,7 +100,7 @@ impl Commands<'_, '_> {
         finished: &[JobNumber],
         jobs: Vec<NewJob>,
         growth: &mut Growth,
-    ) -> Result<Numbers, Error> {
+    ) -> Result<Numbers, Rejection> {
         self.count_ended_batches(finished, &jobs, growth);
         let (groups, released_bytes) = self.count_ended_groups(finished, &jobs, growth);
         growth.finished = Some(Box::new(Finished {
@@ -176,7 +176,7 @@ impl Commands<'_, '_> {
         }
     }
 
-    fn check_follow_ups(&self, rooms: Rooms, growth: &Growth) -> Result<(), Error> {
+    fn check_follow_ups(&self, rooms: Rooms, growth: &Growth) -> Result<(), Rejection> {
         let Some(finished) = growth.finished.as_deref() else {
             return Ok(());
         };
@@ -190,7 +190,7 @@ impl Commands<'_, '_> {
             };
             for (queue, gained) in growth.by_queue.iter() {
                 if !check.is_admitted(queue, gained) {
-                    return Err(Error::Full(shortage, queue.to_owned()));
+                    return Err(Rejection::Full(shortage, queue.to_owned()));
                 }
             }
         }

@@ -8,7 +8,9 @@ use conclave_core::space::{Room, Shares};
 use conclave_proto::internal::Job;
 
 use super::{Gain, Growth, exceeds_limits, growth::Resource};
-use crate::queue::{Error, Shortage, commands::Commands, cost, index::jobs_of_queue::QueueIndex};
+use crate::queue::{
+    Rejection, Shortage, commands::Commands, cost, index::jobs_of_queue::QueueIndex,
+};
 
 impl Commands<'_, '_> {
     /// Like [`Commands::admit`], for a new job. The first job of a batch also pays for that.
@@ -19,7 +21,7 @@ impl Commands<'_, '_> {
         index: Option<&QueueIndex>,
         mut gain: Gain,
         growth: &mut Growth,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         if !job.batch.is_empty()
             && self.index.batches.get(&job.batch).is_none()
             && growth.batches.insert(job.batch.clone())
@@ -39,7 +41,7 @@ impl Commands<'_, '_> {
         index: Option<&QueueIndex>,
         gain: Gain,
         growth: &mut Growth,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         let gained = growth.add_to(queue, index, gain);
         let shortage = match growth.finished {
             _ if exceeds_limits(index, gained) => Some(Shortage::OwnLimit),
@@ -50,7 +52,7 @@ impl Commands<'_, '_> {
                 .find(|it| !admits(*it, room_for(*it, shares, growth), index, gained, growth))
                 .map(|it| self.shortage_of(it, shares)),
         };
-        shortage.map_or(Ok(()), |it| Err(Error::Full(it, queue.to_owned())))
+        shortage.map_or(Ok(()), |it| Err(Rejection::Full(it, queue.to_owned())))
     }
 
     /// The limit that determines the ceiling of a resource.

@@ -5,28 +5,28 @@
 use conclave_core::machine::Context;
 
 use super::{Gain, Growth, exceeds_limits};
-use crate::queue::{Error, Rejection, index::jobs_of_queue::QueueIndex};
+use crate::queue::{Rejection, Shortage, index::jobs_of_queue::QueueIndex};
 
 pub(super) fn admit(
     queue: &str,
     index: Option<&QueueIndex>,
     gain: Gain,
     growth: &mut Growth,
-) -> Result<(), Error> {
+) -> Result<(), Rejection> {
     let gained = growth.add_to(queue, index, gain);
     if !growth.is_unlimited && exceeds_limits(index, gained) {
-        Err(Rejection::Full(queue.to_owned()).into())
+        Err(Rejection::Full(Shortage::Unknown, queue.to_owned()))
     } else {
         Ok(())
     }
 }
 
-pub(super) fn check_half_of_quota(context: &Context<'_>, growth: &Growth) -> Result<(), Error> {
+pub(super) fn check_half_of_quota(context: &Context<'_>, growth: &Growth) -> Result<(), Rejection> {
     match growth.by_queue.iter().next() {
         Some((queue, _))
             if context.lacks_room() && !growth.is_unlimited && !growth.adds_nothing() =>
         {
-            Err(Rejection::Full(queue.to_owned()).into())
+            Err(Rejection::Full(Shortage::Unknown, queue.to_owned()))
         }
         _ => Ok(()),
     }

@@ -10,7 +10,7 @@ use prost::Message as _;
 
 use super::{Gain, Growth, exceeds_limits};
 use crate::queue::{
-    Error, Shortage,
+    Rejection, Shortage,
     commands::{
         Commands,
         results::{self, ResultChanges},
@@ -27,9 +27,11 @@ impl Commands<'_, '_> {
         index: Option<&QueueIndex>,
         gain: Gain,
         growth: &mut Growth,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         match self.admit_v7(space, queue, index, gain, growth) {
-            Err(Error::Full(Shortage::SharedSpace, _)) if self.only_moves(space, index, growth) => {
+            Err(Rejection::Full(Shortage::SharedSpace, _))
+                if self.only_moves(space, index, growth) =>
+            {
                 Ok(())
             }
             admitted => admitted,
@@ -43,7 +45,7 @@ impl Commands<'_, '_> {
         index: Option<&QueueIndex>,
         gain: Gain,
         growth: &mut Growth,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Rejection> {
         let gained = growth.add_to(queue, index, gain);
         let shortage = exceeds_limits(index, gained)
             .then_some(Shortage::OwnLimit)
@@ -51,7 +53,7 @@ impl Commands<'_, '_> {
             .or_else(|| {
                 (!has_space(space, index, gained, growth)).then_some(Shortage::SharedSpace)
             });
-        shortage.map_or(Ok(()), |it| Err(Error::Full(it, queue.to_owned())))
+        shortage.map_or(Ok(()), |it| Err(Rejection::Full(it, queue.to_owned())))
     }
 
     /// Whether the command only moves jobs, from queues that are at least as large as `to`. That lets

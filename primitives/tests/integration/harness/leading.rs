@@ -10,7 +10,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{Command, Leader, Notice, Query, QueryResult, Response},
+    contention::{self, Command, Leader, Query, QueryResult},
     coordinator::{self, Event, Reply},
 };
 use conclave_proto::internal::{CloseSession, ElectResign, NoSpace, command::Body};
@@ -69,7 +69,7 @@ impl Driver {
 
 impl Step {
     /// The response of a command that did not wait, or the reason of its rejection.
-    pub(crate) fn response(&self) -> Result<&Response, &'static str> {
+    pub(crate) fn response(&self) -> Result<&contention::Reply, &'static str> {
         let Outcome::Done(answer) = &self.outcome else {
             panic!("the command waits");
         };
@@ -82,7 +82,7 @@ impl Step {
     }
 }
 
-pub(crate) fn notices(applied: &Applied<Coordinator>) -> Vec<(SessionId, Notice)> {
+pub(crate) fn notices(applied: &Applied<Coordinator>) -> Vec<(SessionId, contention::Event)> {
     let notices = applied.events.iter().filter_map(|it| match &it.body {
         SessionEventBody::Machine(Event::Contention(notice)) => Some((it.session, notice.clone())),
         _ => None,

@@ -8,12 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::GROUP_LIMITS_SINCE, ids::SessionId, keyspace::KeyRange, machine::Outcome,
+    apply_version::GROUP_LIMITS_SINCE,
+    ids::SessionId,
+    keyspace::KeyRange,
+    machine::{Machine as _, Outcome},
     replica::AnswerBody,
 };
 use conclave_primitives::{
     coordinator,
-    queue::{Conflict, GroupQuery, JobNumber, Query, QueryResult, Reply, Taken, Which},
+    queue::{
+        BatchQuery, Conflict, GroupQuery, JobNumber, Query, QueryResult, Rejection, Reply, Taken,
+        Which,
+    },
 };
 use conclave_proto::internal::{
     BatchCounts, JobClaim, JobNack, JobSnooze, NewJob, Queue, QueueCommand, QueueConfigureGroup,
@@ -194,7 +200,7 @@ impl World {
             Ok(Reply::Numbers(found)) => assert_eq!(found.all, numbers),
             Ok(other) => assert_eq!(other, Reply::Finished(Vec::new())),
             // The rule may reject more than real cycles.
-            Err(why) => return assert_eq!(why.conflict().unwrap().0, Conflict::Cycle),
+            Err(why) => return assert!(matches!(why, Rejection::Conflict(Conflict::Cycle, _))),
         }
         self.model = model;
     }
@@ -341,13 +347,13 @@ impl World {
             assert_eq!(obstacles.behind != 0, is_behind);
         }
         for name in BATCHES {
-            let QueryResult::Queues { queues, .. } = self.driver.ask_queues(Query::batch(name))
+            let query = coordinator::Query::Batch(BatchQuery::new(name.to_owned()));
+            let state = &self.driver.state;
+            let coordinator::QueryResult::Batch(batch) = state.machine().query(state.view(), query)
             else {
                 panic!("no batch");
             };
-            let left = queues
-                .first()
-                .map(|it| it.totals.put - it.totals.done - it.totals.cancelled);
+            let left = batch.map(|it| it.added - it.done - it.cancelled);
             let members = jobs.iter().filter(|it| it.new.batch == name).count();
             assert_eq!(left.unwrap_or(0), members as u64);
         }

@@ -9,7 +9,7 @@ use conclave_core::{
     machine::Machine as _,
 };
 use conclave_primitives::{
-    contention::{Command, Notice, slots},
+    contention::{Command, Event, slots},
     coordinator, is_well_formed,
 };
 use conclave_proto::internal::{
@@ -64,7 +64,7 @@ impl Fleet {
         let notices = notices(&self.driver.pass(ms));
         self.grants += notices
             .iter()
-            .filter(|it| matches!(it.1, Notice::SlotGranted(_)))
+            .filter(|it| matches!(it.1, Event::SlotGranted(_)))
             .count();
     }
 

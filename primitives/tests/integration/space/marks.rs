@@ -110,7 +110,7 @@ fn full_disks_stop_replacements_errors_counters_and_schedules() {
     };
     driver.try_put(debounced.clone()).unwrap();
     driver.fill_the_disks();
-    let full = Error::Full(Shortage::FreeSpace, "q".to_owned());
+    let full = Rejection::Full(Shortage::FreeSpace, "q".to_owned());
     assert_eq!(driver.try_put(debounced), Err(full));
     driver.fail_all("q", &"e".repeat(1_000));
     assert_eq!(driver.job(1).unwrap().error.len(), 64);

@@ -8,7 +8,7 @@ use conclave_core::{
 };
 use conclave_primitives::{
     Coordinator,
-    contention::{Command, Event, LossReason, Notice, Reply, Response},
+    contention::{Command, Event, LossReason, Reply},
 };
 use conclave_proto::internal::{ElectCampaign, WithdrawRequest, command::Body};
 use proptest::{collection::vec, option, prelude::*};
@@ -310,7 +310,7 @@ impl Model {
         let (key, token) = (leader.key, leader.term);
         let granted = lock_result(ended.expect("its wait ends").result.clone());
         assert_eq!(
-            granted.map(Response::from),
+            granted.map(Reply::from),
             Ok(Reply::Granted { key, token }.into())
         );
         self.term = Some(Term {
@@ -321,10 +321,10 @@ impl Model {
         });
     }
 
-    fn check_notice(&mut self, session: SessionId, notice: &Notice) {
+    fn check_notice(&mut self, session: SessionId, notice: &Event) {
         let (now, preempts_at) = (self.driver.now, self.preempts_at());
         match notice {
-            Notice::StepDown(request) => {
+            Event::StepDown(request) => {
                 let term = self.term.as_mut().unwrap();
                 assert_eq!((session, request.token), (term.leader.id(), term.token));
                 if term.deadline.is_none() {
@@ -333,10 +333,10 @@ impl Model {
                 }
                 assert_eq!(request.within_ms.map(|ms| now + ms + 1), term.deadline);
             }
-            Notice::Happened(Event::GrantLost {
+            Event::GrantLost {
                 reason: LossReason::Forced(_),
                 ..
-            }) => {
+            } => {
                 let term = self.term.as_mut().unwrap();
                 assert_eq!(
                     term.deadline.take(),

@@ -10,7 +10,7 @@ use conclave_core::{
     replica::AnswerBody,
 };
 use conclave_primitives::{
-    contention::{Error::Rejected, Rejection, Reply, Response::Replied},
+    contention::{Rejection, Reply},
     coordinator::{Rejection as AnyRejection, Reply as AnyReply},
     name::{self, Invalid},
 };
@@ -106,7 +106,7 @@ pub(super) async fn contend(
         }
     };
     let (header, reply) = outcome.map_err(contender_error)?;
-    let AnyReply::Contention(Replied(Reply::Granted { key, token })) = reply else {
+    let AnyReply::Contention(Reply::Granted { key, token }) = reply else {
         return Err(UNEXPECTED_RESPONSE);
     };
     lease.loan = None;
@@ -196,14 +196,12 @@ pub(super) async fn if_created_at(
 /// lease that was missing from the start as not found.
 fn contender_error(error: Error) -> Error {
     let rejection = match error {
-        Error::Api(ApiError::WaitEnded(AnyRejection::Contention(Rejected(
-            Rejection::SessionEnded(_),
-        )))) => {
+        Error::Api(ApiError::WaitEnded(AnyRejection::Contention(Rejection::SessionEnded(_)))) => {
             return Error::SessionExpired;
         }
         Error::Api(
-            ApiError::Rejected(AnyRejection::Contention(Rejected(rejection)))
-            | ApiError::WaitEnded(AnyRejection::Contention(Rejected(rejection))),
+            ApiError::Rejected(AnyRejection::Contention(rejection))
+            | ApiError::WaitEnded(AnyRejection::Contention(rejection)),
         ) => rejection,
         error => return error,
     };
@@ -212,8 +210,6 @@ fn contender_error(error: Error) -> Error {
         Rejection::PlaceLost(_) | Rejection::Cancelled => Error::SessionExpired,
         Rejection::AlreadyContending { .. } => Error::OtherContender,
         Rejection::Invalid(Invalid::ValueOfLock) => Error::ValueOfLock,
-        rejection => Error::Api(ApiError::Rejected(AnyRejection::Contention(Rejected(
-            rejection,
-        )))),
+        rejection => Error::Api(ApiError::Rejected(AnyRejection::Contention(rejection))),
     }
 }

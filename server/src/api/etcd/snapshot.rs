@@ -86,7 +86,7 @@ async fn export(
     auth.permit(caller)
         .and_then(|it| it.administer())
         .map_err(ApiError::Denied)?;
-    let rate = etcd.settings.extra.transfer_bytes_per_second;
+    let rate = etcd.settings.transfer_bytes_per_second;
     let mut download = Download {
         blobs: blobs.clone(),
         exports: Arc::clone(&etcd.exports),

@@ -32,7 +32,7 @@ impl Policy {
     /// As in etcd, `--host-whitelist` does not apply here: probes use addresses that change.
     pub(crate) fn for_metrics(settings: &Settings) -> Self {
         let own = settings.advertise_client.iter().map(ToString::to_string);
-        let origins = own.chain(settings.extra.cors.iter().cloned());
+        let origins = own.chain(settings.access.cors.iter().cloned());
         Self {
             origins: origins.map(|origin| canonical(&origin)).collect(),
             hosts: Vec::new(),
@@ -42,7 +42,7 @@ impl Policy {
 
     pub(crate) fn for_clients(settings: &Settings) -> Self {
         let mut policy = Self::for_metrics(settings);
-        let hosts = &settings.extra.host_whitelist;
+        let hosts = &settings.access.host_whitelist;
         if !hosts.iter().any(|host| host == ANY) {
             policy.hosts = hosts.iter().map(|host| without_port(host)).collect();
         }

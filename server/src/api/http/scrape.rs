@@ -47,7 +47,7 @@ pub(super) async fn queues(context: &ServiceContext) -> (Vec<QueueInfo>, Trouble
 }
 
 fn shows_queue_names(context: &ServiceContext) -> bool {
-    match context.settings.extra.metrics_queue_names {
+    match context.settings.access.metrics_queue_names {
         QueueNames::Auto => !context.handle.status().auth.is_enabled(),
         QueueNames::Always => true,
         QueueNames::Never => false,

@@ -8,7 +8,7 @@
 //! that waits for ever gets no error, and its client asks with `Lock.Check` instead.
 
 use conclave_primitives::{
-    contention::{self, Error::Rejected},
+    contention::{self},
     coordinator::Rejection,
 };
 
@@ -34,10 +34,7 @@ pub(super) async fn explain<T>(
 ) -> Result<T, ApiError> {
     use contention::Rejection::{Held, WaitTimedOut};
     if let Err(ApiError::Rejected(rejection) | ApiError::WaitEnded(rejection)) = &outcome
-        && matches!(
-            rejection,
-            Rejection::Contention(Rejected(Held | WaitTimedOut))
-        )
+        && matches!(rejection, Rejection::Contention(Held | WaitTimedOut))
         && let Some(explanation) = find(context, Vec::from_iter(names)).await
     {
         return Err(ApiError::Blocked(Box::new(rejection.clone()), explanation));

@@ -16,10 +16,7 @@ use conclave_core::{
     replica::{AnswerBody, Failure, Query, SessionEventBody},
     session::EndReason,
 };
-use conclave_primitives::{
-    contention::{self, Notice},
-    coordinator, see_grants,
-};
+use conclave_primitives::{contention, coordinator, queue, see_grants};
 use conclave_proto::v1::{self, session_event};
 use tokio::sync::mpsc::{self};
 use tonic::{Status, Streaming};
@@ -169,34 +166,33 @@ impl Attachments {
         happened: coordinator::Event,
     ) -> Option<v1::SessionEvent> {
         let since = self.sessions.get(&session)?.since?;
-        #[deny(clippy::wildcard_enum_match_arm, reason = "a new event needs an arm")]
         let converted = match happened {
-            coordinator::Event::Contention(notice) => convert_notice(notice)?,
+            coordinator::Event::Contention(event) => convert_contention(event),
             coordinator::Event::Counter(never) => match never {},
             coordinator::Event::Sequence(never) => match never {},
             coordinator::Event::Barrier(never) => match never {},
             coordinator::Event::SafePoint(never) => match never {},
-            coordinator::Event::ClaimEnded(claim, end) => {
+            coordinator::Event::Queue(queue::Event::ClaimEnded(claim, end)) => {
                 session_event::Event::ClaimEnded(convert::claim_ended(claim, end))
             }
-            coordinator::Event::Queue(_) => return None,
-            _ => return None,
+            coordinator::Event::Queue(queue::Event::Changed { .. }) => return None,
         };
         (revision > since).then(|| event(session, revision, converted))
     }
 }
 
-#[deny(clippy::wildcard_enum_match_arm, reason = "a new event needs an arm")]
-fn convert_notice(notice: Notice) -> Option<session_event::Event> {
-    Some(match notice {
-        Notice::Happened(event) => {
-            let contention::Event::GrantLost { grant, reason } = event;
+fn convert_contention(event: contention::Event) -> session_event::Event {
+    match event {
+        contention::Event::GrantLost { grant, reason } => {
             session_event::Event::GrantLost(convert::grant_lost(grant, reason))
         }
-        Notice::StepDown(request) => session_event::Event::StepDown(convert::step_down(request)),
-        Notice::SlotGranted(grant) => session_event::Event::SlotGranted(convert::grant(grant)),
-        _ => return None,
-    })
+        contention::Event::StepDown(request) => {
+            session_event::Event::StepDown(convert::step_down(request))
+        }
+        contention::Event::SlotGranted(grant) => {
+            session_event::Event::SlotGranted(convert::grant(grant))
+        }
+    }
 }
 
 fn ended(session: SessionId, revision: Revision, end: EndReason) -> v1::SessionEvent {
@@ -327,19 +323,14 @@ impl Subscriber {
         let InboxItemBody::Happened(_, SessionEventBody::Machine(event)) = &item.body else {
             return Ok(());
         };
-        #[deny(
-            clippy::wildcard_enum_match_arm,
-            reason = "a new event needs a permission"
-        )]
         let lock = match event {
-            coordinator::Event::Contention(notice) => notice.name(),
+            coordinator::Event::Contention(event) => event.name(),
             coordinator::Event::Counter(never) => match *never {},
             coordinator::Event::Sequence(never) => match *never {},
             coordinator::Event::Barrier(never) => match *never {},
             coordinator::Event::SafePoint(never) => match *never {},
             // The end of a claim reveals only a job's number, and a token that is void.
-            coordinator::Event::Queue(_) | coordinator::Event::ClaimEnded(..) => return Ok(()),
-            _ => return Ok(()),
+            coordinator::Event::Queue(_) => return Ok(()),
         };
         let status = self.context.handle.status();
         let caller = caller::current();

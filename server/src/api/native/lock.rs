@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use conclave_core::{apply_version::PARTIES_SINCE, ids::SessionId, limits};
 use conclave_primitives::{
-    contention::{Detailed, Details, Query, QueryResult, Reply, Response},
+    contention::{Detailed, Details, Query, QueryResult, Reply},
     coordinator,
     name::contender_key,
 };
@@ -374,7 +374,7 @@ pub(crate) fn of_contention(
     (header, reply): (Header, coordinator::Reply),
 ) -> Result<(Header, Reply), ApiError> {
     match reply {
-        coordinator::Reply::Contention(Response::Replied(reply)) => Ok((header, reply)),
+        coordinator::Reply::Contention(reply) => Ok((header, reply)),
         _ => Err(REQUEST_ID_REUSED.into()),
     }
 }

@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use conclave_core::replica::Failure;
 use conclave_primitives::{
     contention::{
-        Command, Response,
+        self, Command,
         slots::{Blocked, Member, Page, Query, validate_join},
     },
     coordinator::{self, QueryResult, Rejection, Reply},
@@ -57,7 +57,9 @@ pub(crate) async fn join(
         value: request.value,
     });
     match run(context, command).await? {
-        (header, Reply::Contention(Response::Joined)) => Ok(v1::JoinSlotsResponse { header }),
+        (header, Reply::Contention(contention::Reply::Joined)) => {
+            Ok(v1::JoinSlotsResponse { header })
+        }
         _ => Err(REQUEST_ID_REUSED.into()),
     }
 }
@@ -75,7 +77,9 @@ pub(crate) async fn leave(
         drain: request.drain,
     });
     match run(context, command).await? {
-        (header, Reply::Contention(Response::Left)) => Ok(v1::LeaveSlotsResponse { header }),
+        (header, Reply::Contention(contention::Reply::Left)) => {
+            Ok(v1::LeaveSlotsResponse { header })
+        }
         _ => Err(REQUEST_ID_REUSED.into()),
     }
 }

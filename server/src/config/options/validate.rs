@@ -117,7 +117,18 @@ impl Options {
             backups: self.backups.clone(),
             max_concurrent_streams: self.max_concurrent_streams,
             io_threads: self.io_threads.unwrap_or_else(default_io_threads),
-            extra: ExtraOptions::default(),
+            access: self.access.clone(),
+            peer_skip_client_san_verification: self.peer_skip_client_san_verification,
+            transfer_bytes_per_second: self.transfer_bytes_per_second,
+            slow_request_threshold: self.slow_request_threshold,
+            leader_priority: self.leader_priority,
+            queue_disk_bytes: self
+                .queue_disk_bytes
+                .unwrap_or_else(|| quota_bytes.saturating_mul(limits::QUEUE_DISK_QUOTAS)),
+            log_segment_bytes: self.log_segment_bytes,
+            scales_snapshot_count: self.snapshot_count == 0,
+            list: Vec::new(),
+            voters_needed: 0,
         })
     }
 

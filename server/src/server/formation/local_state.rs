@@ -35,7 +35,7 @@ use conclave_core::{
 
 use super::{Plan, directory::DataDirectory, own_name::AwaitedHost};
 use crate::{
-    config::options::{ExtraOptions, Member, Options, Settings, Topology, Url, parse_member},
+    config::options::{Member, Options, Settings, Topology, Url, parse_member},
     server::{ServerError, startup},
     storage::{self, REPLACED, failed, founding, members, payloads, removed, restore},
 };
@@ -67,11 +67,7 @@ pub(super) struct LocalState {
 impl LocalState {
     /// Creates and locks the directory, cleans up after a crash, and checks all that could make the
     /// start fail after the server has been added to a cluster.
-    pub(super) fn open(
-        given: &Options,
-        extra: &ExtraOptions,
-        plan: &Plan,
-    ) -> Result<Self, ServerError> {
+    pub(super) fn open(given: &Options, plan: &Plan) -> Result<Self, ServerError> {
         let list = parse_list(&plan.members)?;
         let data_dir = given.data_dir();
         let mut options = given.clone();
@@ -99,8 +95,7 @@ impl LocalState {
             Some(_) => Vec::new(),
             None => plan.members.clone(),
         };
-        let mut settings = options.validate_with(recorded)?;
-        settings.extra = extra.clone();
+        let settings = options.validate_with(recorded)?;
         let lacks_address = match startup::check_resources(&settings) {
             Err(error) if awaited_host.reason(&error).is_some() => true,
             checked => checked.map(|()| false)?,
@@ -110,7 +105,7 @@ impl LocalState {
         // unnoticed. Now that it exists, open it and read everything again.
         let Some(opened) = opened else {
             fs::read_dir(&data_dir).map_err(failed(&data_dir))?;
-            return Self::open(given, extra, plan);
+            return Self::open(given, plan);
         };
         Ok(Self {
             options,

@@ -30,7 +30,7 @@ use std::{
 };
 
 use conclave_core::{
-    cluster_formation::{Rivals, voters_needed},
+    cluster_formation::{Listed, Rivals, voters_needed},
     replica::Fatal,
 };
 use tokio::{
@@ -49,7 +49,7 @@ use crate::{
         etcd::{Etcd, create_root},
         http,
     },
-    config::options::{ExtraOptions, Options, Url},
+    config::options::{Options, Url},
     node::{caller, context::ServiceContext},
     server::{
         HEALTH_EVERY, Server, ServerError, WATCH_EVERY,
@@ -69,7 +69,8 @@ const WARN_EVERY: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(super) struct StartParameters {
     options: Options,
-    extra: ExtraOptions,
+    entries: Vec<Listed>,
+    voters_needed: usize,
     list: Vec<(String, Url)>,
     /// What the cluster begins with, if this server has just founded it.
     founded: Option<Staged>,
@@ -94,17 +95,16 @@ impl StartParameters {
     /// Consumes `local`, which unlocks the data directory so that the member can lock it.
     pub(super) fn new(local: LocalState, founded: Option<Staged>) -> Result<Self, ServerError> {
         let mut options = local.options.clone();
-        let mut extra = local.settings.extra.clone();
         let data_dir = local.data.unreplaced()?;
         learner::forget(data_dir).map_err(failed(data_dir))?;
-        extra.list = local.entries();
+        let mut awaited = 0;
         if local.directory.is_some()
             && let Some(recorded) = members::load(data_dir)?
         {
             options.initial_cluster.clear();
             // A shorter list is how an operator gives up on servers that never came.
             let needed = voters_needed(local.list.len());
-            extra.voters_needed = founding::voters_needed(data_dir, recorded.cluster).min(needed);
+            awaited = founding::voters_needed(data_dir, recorded.cluster).min(needed);
             let own = &recorded.own().peer_url;
             if local
                 .listed_url()
@@ -114,9 +114,10 @@ impl StartParameters {
             }
         }
         Ok(Self {
+            entries: local.entries(),
+            voters_needed: awaited,
             list: local.list,
             options,
-            extra,
             founded,
         })
     }
@@ -130,7 +131,8 @@ pub(super) fn run(
     let StartParameters {
         list,
         options,
-        extra,
+        entries,
+        voters_needed,
         founded,
     } = parameters;
     let password = plan
@@ -138,7 +140,9 @@ pub(super) fn run(
         .clone()
         .filter(|_| plan.creates_root)
         .map(|it| it.1);
-    let server = Server::start_and(&options, &extra, |context| prepare(context, password))?;
+    let server = Server::start_listed(&options, entries, voters_needed, |context| {
+        prepare(context, password)
+    })?;
     let context = Arc::clone(&server.context);
     systemd::notify("STATUS=");
     report_founding(&context, plan, founded);

@@ -86,10 +86,8 @@ impl ListedServer<'_> {
         // Read this member's identity only now, since the other server may have joined while it was
         // asked.
         let own = halt::identity(self.context);
-        let is_related = view.is_related_to(
-            &self.context.settings.name,
-            &self.context.settings.extra.list,
-        );
+        let is_related =
+            view.is_related_to(&self.context.settings.name, &self.context.settings.list);
         if is_related && own.yields_to(&view, peers.has_started()) {
             tracing::error!(
                 server = self.entry.0,

@@ -25,11 +25,10 @@ use crate::{
 type Restored = Result<(Topology, Contents), RestoreError>;
 
 /// Opens a file like [`Snapshot::of_file`], and meanwhile restores it like
-/// [`from_snapshot_numbered`](super::from_snapshot_numbered). There is an outcome only if the snapshot is
+/// [`from_snapshot`](super::from_snapshot). There is an outcome only if the snapshot is
 /// [verified](Snapshot::is_verified); otherwise nothing has changed.
 ///
 /// `read_bytes` follows the restore, which a slow disk delays, rather than the hash.
-#[doc(hidden)]
 pub fn from_file_while_hashing(
     file: File,
     read_bytes: Arc<AtomicU64>,

@@ -105,7 +105,6 @@ impl<W> std::fmt::Debug for Piped<W> {
 impl Snapshot {
     /// Copies a stream to an unnamed file in `directory`, and adds to `read_bytes` meanwhile. Fails
     /// early if the stream does not start like a snapshot, or does not end like one.
-    #[doc(hidden)]
     pub fn spool(from: impl Read, directory: &Path, read_bytes: &AtomicU64) -> io::Result<File> {
         let in_directory = |error: io::Error| {
             let text = format!("cannot keep a copy in {}: {error}", directory.display());

@@ -13,7 +13,6 @@ use super::{Snapshot, invalid, medium::Medium};
 
 /// The file system or a bucket. All methods block, those of a bucket for a bounded time.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Store {
     /// The file system.
     Disk,

@@ -14,7 +14,13 @@ use conclave_proto::v1::{
     election_client::ElectionClient, keys_client::KeysClient, lock_client::LockClient,
     queue_client::QueueClient, session_client::SessionClient,
 };
-use conclave_server::{Options, Server, ServerError, Shutdown, Stopper, server::Addresses};
+use conclave_server::{
+    options::Options,
+    server::{
+        Addresses, Server, ServerError,
+        shutdown::{Shutdown, Stopper},
+    },
+};
 use conclave_testkit::{ELECTION_TIMEOUT_MS, Scratch, becomes_true, free_ports};
 use tonic::{Status, transport::Channel};
 use tonic_types::StatusExt as _;

@@ -3,7 +3,7 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Buf as _;
 use conclave_proto::DESCRIPTORS;
-use conclave_server::Options;
+use conclave_server::options::Options;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
 };

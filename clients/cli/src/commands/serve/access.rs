@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
-use conclave_server::{
-    ExtraOptions, Options,
-    options::{AuthIssuers, ClientCertUser, QueueNames},
-};
+use conclave_server::options::{AccessOptions, AuthIssuers, ClientCertUser, Options, QueueNames};
 
 /// The TTL that etcd uses for `--auth-token-ttl=0`.
 const TOKEN_TTL_OF_ETCD: Duration = Duration::from_secs(300);
@@ -50,21 +47,21 @@ pub(crate) struct AccessArgs {
 }
 
 impl AccessArgs {
-    pub(super) fn extra_options(&self) -> ExtraOptions {
+    pub(super) fn options(&self) -> AccessOptions {
         self.cors.iter().for_each(|origin| warn_of_origin(origin));
-        let mut extra = ExtraOptions::default();
-        extra.cors = self.cors.clone();
-        extra.host_whitelist = self.host_whitelist.clone();
-        extra.disable_grpc_gateway = !self.enable_grpc_gateway;
-        extra.disable_console = !self.enable_console;
-        extra.auth_token_ttl = self.auth_token_ttl.map(|seconds| match seconds {
-            0 => TOKEN_TTL_OF_ETCD,
-            _ => Duration::from_secs(seconds),
-        });
-        extra.auth_issuers = self.auth_issuers.clone().unwrap_or_default();
-        extra.client_cert_user = self.client_cert_user;
-        extra.metrics_queue_names = self.metrics_queue_names;
-        extra
+        AccessOptions {
+            cors: self.cors.clone(),
+            host_whitelist: self.host_whitelist.clone(),
+            disable_grpc_gateway: !self.enable_grpc_gateway,
+            disable_console: !self.enable_console,
+            auth_token_ttl: self.auth_token_ttl.map(|seconds| match seconds {
+                0 => TOKEN_TTL_OF_ETCD,
+                _ => Duration::from_secs(seconds),
+            }),
+            auth_issuers: self.auth_issuers.clone().unwrap_or_default(),
+            client_cert_user: self.client_cert_user,
+            metrics_queue_names: self.metrics_queue_names,
+        }
     }
 
     pub(super) fn restrict(self, mut options: Options) -> Options {

@@ -10,7 +10,10 @@ mod registry;
 use std::{io, time::Duration};
 
 use conclave_client::{Client, Error, Kv, Watch};
-use conclave_server::{ClusterState, ExtraOptions, Options, Server, Shutdown};
+use conclave_server::{
+    options::{ClusterState, Options},
+    server::{Server, shutdown::Shutdown},
+};
 use rustix::fs::{Access, access};
 use tokio::time::{sleep, timeout};
 
@@ -33,7 +36,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// server's source of shutdown requests, or `None` if a signal ended the wait.
 pub(super) fn bootstrap(
     options: &mut Options,
-    extra: &ExtraOptions,
     args: &DiscoveryArgs,
     srv: &SrvArgs,
     retry: Retry,
@@ -41,7 +43,7 @@ pub(super) fn bootstrap(
     options.initial_cluster_token = args.token()?.to_owned();
     check_conflicts(options, srv)?;
     // A member that cannot start must not take a place in the cluster.
-    Server::check_with(options, extra).map_err(|error| retry.failure(error))?;
+    Server::check(options).map_err(|error| retry.failure(error))?;
     args.check_files(retry)?;
     check_data_dir(options)?;
     let applicant = Applicant::new(options).map_err(|error| failure(error.into()))?;

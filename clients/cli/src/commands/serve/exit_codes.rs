@@ -9,7 +9,7 @@
 
 use std::{ffi::OsString, path::Path};
 
-use conclave_server::{ServerError, server::is_missing};
+use conclave_server::server::{ServerError, is_missing};
 
 use crate::common::failure::{Failure, GENERAL, USAGE, chain};
 

@@ -3,7 +3,11 @@
 
 use std::{io, thread};
 
-use conclave_server::{ClusterState, Options, Shutdown, bootstrap::Founders, options::Url};
+use conclave_server::{
+    bootstrap::Founders,
+    options::{ClusterState, Options, Url},
+    server::shutdown::Shutdown,
+};
 use tokio::{
     runtime::Builder,
     signal::unix::{Signal, SignalKind, signal},

@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use clap::Args;
 use conclave_server::{
-    Options, ServerError, Shutdown,
-    server::formation::{self, Plan, parse_location},
+    options::Options,
+    server::{
+        ServerError,
+        formation::{self, Plan, parse_location},
+        shutdown::Shutdown,
+    },
 };
 
-use super::{ServeArgs, exit_codes::Retry, extra_options, first_start};
+use super::{ServeArgs, exit_codes::Retry, first_start};
 use crate::common::{
     allocator,
     connect::login,
@@ -46,38 +50,32 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<(), Failure> {
         tracing::warn!("ignoring the discovery settings, since --members is set");
     }
     let plan = plan(&args, global)?;
-    let extra = extra_options(&args);
     allocator::purge_in_background();
     let exit_to_retry = args.exit_to_retry;
     let options = Options::from(args);
-    let mut was_member = false;
-    let served = formation::run_noting_membership(
-        &options,
-        &extra,
-        &plan,
-        Shutdown::on_signals(),
-        &mut was_member,
-    );
-    served.map_err(|error| match error {
+    let served = formation::run(&options, &plan, Shutdown::on_signals());
+    served.map_err(|failed| match failed.error {
         // The two lists have the same rules.
         ServerError::Options(error) => Failure::new(
             USAGE,
             error.to_string().replace("--initial-cluster", "--members"),
         ),
-        error => Retry(exit_to_retry && !was_member).failure(error),
+        error => Retry(exit_to_retry && !failed.was_member).failure(error),
     })
 }
 
 fn plan(args: &ServeArgs, global: Global) -> Result<Plan, Failure> {
     let given = args.formation.clone();
-    let mut plan = Plan::default();
-    plan.members = given.members;
-    plan.restore_from = given.restore_from;
-    plan.is_strict = given.restore_strict;
-    plan.keeps_revisions = given.keep_revisions;
-    plan.creates_root = given.create_root;
-    plan.login =
-        login(&global.access).and_then(|(user, password)| Some((user.to_owned(), password?)));
+    let mut plan = Plan {
+        members: given.members,
+        restore_from: given.restore_from,
+        is_strict: given.restore_strict,
+        keeps_revisions: given.keep_revisions,
+        creates_root: given.create_root,
+        login: login(&global.access)
+            .and_then(|(user, password)| Some((user.to_owned(), password?))),
+        add_as_client: None,
+    };
     let is_root =
         |(user, password): &(String, String)| user == "root" && (1..=72).contains(&password.len());
     if plan.creates_root && !plan.login.as_ref().is_some_and(is_root) {

@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use conclave_server::snapshot::{Snapshot, Store};
+use conclave_server::storage::snapshot::{Snapshot, Store};
 
 use crate::common::progress::Progress;
 

@@ -1,7 +1,7 @@
 //! The flags that choose where a restored cluster's revisions and timestamps continue.
 
 use clap::{Args, value_parser};
-use conclave_server::restore::{COUNTER_BITS, Numbering, RAISE_MAX, Revisions};
+use conclave_server::storage::restore::{COUNTER_BITS, Numbering, RAISE_MAX, Revisions};
 
 use crate::common::{
     date,

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use conclave_server::snapshot::{Draft, Piped, Saved, link_target};
+use conclave_server::storage::snapshot::{Draft, Piped, Saved, link_target};
 use tokio::{sync::oneshot, time::timeout};
 
 /// A server gives up on a download after as long.

@@ -3,7 +3,7 @@
 use conclave_client::requests::{Acquire, Granted, Message, Next, Outcome};
 use conclave_core::replica::{Answer, AnswerBody};
 use conclave_primitives::{
-    contention::{Error::Rejected, Rejection, Reply as LockReply, Response::Replied},
+    contention::{Rejection, Reply as LockReply},
     coordinator,
 };
 use conclave_proto::internal::{LockAcquire, LockCancel, Request, primitive_command};
@@ -171,9 +171,10 @@ impl LockClient {
         let outcome = match outcome {
             Outcome::Answered(Answer {
                 body:
-                    AnswerBody::Machine(Ok(coordinator::Reply::Contention(Replied(
-                        LockReply::Granted { key, token },
-                    )))),
+                    AnswerBody::Machine(Ok(coordinator::Reply::Contention(LockReply::Granted {
+                        key,
+                        token,
+                    }))),
                 revision,
                 ..
             }) => Outcome::Answered(Granted {
@@ -189,7 +190,7 @@ impl LockClient {
             Next::Repeat | Next::Done(Err(FinalRejection::NotRun(_))) => {}
             Next::Done(Ok(granted)) => self.granted(granted.token, context),
             Next::Done(Err(FinalRejection::Rejected(coordinator::Rejection::Contention(
-                Rejected(rejection),
+                rejection,
             )))) => {
                 self.rejected(&rejection, context);
             }

@@ -3,7 +3,7 @@
 use conclave_client::requests::{Next, Outcome};
 use conclave_core::replica::{Answer, AnswerBody, Query};
 use conclave_primitives::{
-    contention::{Error::Rejected, Query as LockQuery, QueryResult as LockResult, Rejection},
+    contention::{Query as LockQuery, QueryResult as LockResult, Rejection},
     coordinator,
 };
 use conclave_proto::internal::{LockRelease, command, primitive_command};
@@ -207,7 +207,7 @@ impl LockClient {
             (
                 extra_call,
                 Outcome::Refused(FinalRejection::Rejected(coordinator::Rejection::Contention(
-                    Rejected(Rejection::NotHolder { .. }),
+                    Rejection::NotHolder { .. },
                 ))),
             ) => match extra_call {
                 ExtraCall::Proclaim { token } if self.held() == Some(token) => {
@@ -320,9 +320,9 @@ impl LockClient {
             }
             Next::Done(Ok(())) => context.did(Operation::ReleasedOneOfSeveral),
             Next::Done(Err(rejection)) => {
-                if let FinalRejection::Rejected(coordinator::Rejection::Contention(Rejected(
+                if let FinalRejection::Rejected(coordinator::Rejection::Contention(
                     Rejection::NotHolder { .. },
-                ))) = rejection
+                )) = rejection
                 {
                     self.denied(token, "its release was rejected", context);
                 }

@@ -6,7 +6,7 @@
 use conclave_client::requests::Requests;
 use conclave_core::{ids::SessionId, limits, replica::SessionEventBody};
 use conclave_primitives::{
-    contention::{Error::Rejected, Notice, Rejection, Reply as LockReply, Response::Replied},
+    contention::{Event, Rejection, Reply as LockReply},
     coordinator,
 };
 use conclave_proto::internal::{
@@ -197,7 +197,7 @@ impl Paced for Candidate {
     }
 
     fn handle_event(&mut self, event: &SessionEventBody<coordinator::Event>) {
-        if let SessionEventBody::Machine(coordinator::Event::Contention(Notice::StepDown(it))) =
+        if let SessionEventBody::Machine(coordinator::Event::Contention(Event::StepDown(it))) =
             event
             && self.kind == Kind::Current
         {
@@ -214,9 +214,7 @@ impl Paced for Candidate {
                 (self.session, self.requests) = (session, Requests::default());
                 self.campaign(context)
             }
-            (End::Succeeded(Replied(LockReply::Granted { token, .. })), _) => {
-                self.elected(token, context)
-            }
+            (End::Succeeded(LockReply::Granted { token, .. }), _) => self.elected(token, context),
             (End::Succeeded(_), &Step::Lead(token, is_again)) => {
                 return self.confirmed(token, is_again, pending.sent_us, context);
             }
@@ -225,12 +223,10 @@ impl Paced for Candidate {
             // An earlier attempt may yet be applied.
             (End::Unavailable, Step::Campaign(_)) => Step::Cancel,
             // Its resignation or next campaign ends the lock-delay; without either, that runs out.
-            (End::Rejected(Rejected(Rejection::NotHolder { .. })), &Step::Lead(token, _)) => {
+            (End::Rejected(Rejection::NotHolder { .. }), &Step::Lead(token, _)) => {
                 [Step::Resign(token), Step::Idle, Step::Open][context.rng.index(3)].clone()
             }
-            (End::Rejected(Rejected(Rejection::SessionEnded(_))) | End::Unavailable, _) => {
-                Step::Open
-            }
+            (End::Rejected(Rejection::SessionEnded(_)) | End::Unavailable, _) => Step::Open,
             _ => Step::Idle,
         };
         self.enter(next, context);

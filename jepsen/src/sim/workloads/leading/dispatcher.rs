@@ -1,7 +1,7 @@
 //! An operator who transfers the leadership of the election, or force-releases leaders and slots.
 
 use conclave_primitives::{
-    contention::{Error, Response},
+    contention::{self, Rejection},
     coordinator,
 };
 use conclave_proto::internal::{ElectTransfer, LockForceRelease, primitive_command::Contention};
@@ -93,13 +93,15 @@ impl Paced for Dispatcher {
             context.checks.note(broken(TRANSFERS_AT_THE_QUOTA, what));
         }
         match end_of(&mut self.pace, reply, context) {
-            Some(End::Succeeded(Response::Transferring(_))) => {
+            Some(End::Succeeded(contention::Reply::Transferring(_))) => {
                 context.did(Operation::Transferred);
                 if context.checks.is_out_of_space() {
                     context.did(Operation::TransferredAtQuota);
                 }
             }
-            Some(End::Rejected(Error::NoTransfer(_))) => context.did(Operation::TransferRejected),
+            Some(End::Rejected(Rejection::NoTransfer(_))) => {
+                context.did(Operation::TransferRejected)
+            }
             Some(_) => {}
             None => return,
         }

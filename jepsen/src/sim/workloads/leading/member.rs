@@ -10,7 +10,7 @@ use conclave_core::{
     replica::{AnswerBody, Query},
 };
 use conclave_primitives::{
-    contention::{self, Detailed, Details, Error, Rejection},
+    contention::{self, Detailed, Details, Rejection},
     coordinator,
 };
 use conclave_proto::internal::{ElectResign, SlotsJoin, SlotsLeave, primitive_command::Contention};
@@ -141,7 +141,7 @@ impl Member {
                 (self.session, self.trusted_until_us) = (session, until_us);
                 self.join(context.rng.between(1, 14) as u32, 0)
             }
-            (End::Rejected(Error::OtherCount(count)), Step::Join(join)) => {
+            (End::Rejected(Rejection::OtherCount(count)), Step::Join(join)) => {
                 context.did(Operation::SlotCountRejected);
                 self.join(count, join.request.map_or(0, |it| it.number))
             }
@@ -151,10 +151,7 @@ impl Member {
                 self.is_draining = true;
                 Step::Renew
             }
-            (
-                End::Succeeded(_) | End::Rejected(Error::Rejected(Rejection::NotHolder { .. })),
-                Step::Resign,
-            ) => {
+            (End::Succeeded(_) | End::Rejected(Rejection::NotHolder { .. }), Step::Resign) => {
                 self.to_resign.pop();
                 self.to_resign.last().map_or(Step::Renew, |_| Step::Resign)
             }

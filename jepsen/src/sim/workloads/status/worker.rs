@@ -4,7 +4,7 @@
 use conclave_core::{ids::SessionId, replica::AnswerBody};
 use conclave_primitives::{
     coordinator,
-    queue::{Error, Rejection, Reply as QueueReply, Taken},
+    queue::{Rejection, Reply as QueueReply, Taken},
 };
 use conclave_proto::internal::{
     CloseSession, JobClaim, JobNack, JobProgress, JobSnooze, QueueCommand, QueueFinish, QueueTake,
@@ -175,8 +175,8 @@ impl StatusWorker {
         let has_ended = matches!(
             body,
             AnswerBody::SessionEnded(_)
-                | AnswerBody::Machine(Err(coordinator::Rejection::Queue(Error::Rejected(
-                    Rejection::SessionEnded(_)
+                | AnswerBody::Machine(Err(coordinator::Rejection::Queue(Rejection::SessionEnded(
+                    _
                 ))))
         );
         if has_ended {

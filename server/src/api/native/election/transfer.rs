@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use conclave_core::{ids::Revision, limits, replica::Failure};
 use conclave_primitives::{
-    contention::{Command, Error, Rejection, Response},
+    contention::{self, Command, Rejection},
     coordinator::{self, Reply},
 };
 use conclave_proto::{internal::ElectTransfer, v1};
@@ -52,7 +52,9 @@ pub(super) async fn transfer(
         within_ms,
     };
     let (ends, successor) = match run(context, Command::ElectTransfer(command)).await {
-        Ok((_, Reply::Contention(Response::Transferring(it)))) => (it.ends, Some(it.successor)),
+        Ok((_, Reply::Contention(contention::Reply::Transferring(it)))) => {
+            (it.ends, Some(it.successor))
+        }
         Ok(_) => return Err(UNEXPECTED_RESPONSE),
         Err(error) if is_over(&error) && before.leader.is_none_or(|it| it.term >= term) => {
             (Some(term), None)
@@ -70,9 +72,9 @@ pub(super) async fn transfer(
 fn is_over(error: &ApiError) -> bool {
     matches!(
         error,
-        ApiError::Rejected(coordinator::Rejection::Contention(Error::Rejected(
+        ApiError::Rejected(coordinator::Rejection::Contention(
             Rejection::NotHolder { .. }
-        )))
+        ))
     )
 }
 

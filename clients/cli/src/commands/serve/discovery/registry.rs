@@ -12,10 +12,7 @@
 use std::{fmt, net::IpAddr};
 
 use conclave_client::{Compare, Get, KeyRange, KeyValue, OpResult, Put, SortBy, Txn, TxnDone};
-use conclave_server::{
-    Options,
-    options::{OptionsError, Url, VOTERS_MAX, parse_member},
-};
+use conclave_server::options::{Options, OptionsError, Url, VOTERS_MAX, parse_member};
 
 use crate::common::discovery::address_of;
 
