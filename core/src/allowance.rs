@@ -72,13 +72,12 @@ impl Allowance {
 
     /// The most that the commands of this member's clients take on their way through the log.
     /// Further ones wait; the last one admitted may exceed this.
-    pub fn pending_bytes(self) -> u64 {
+    pub(crate) fn pending_bytes(self) -> u64 {
         4 * MIB + self.quota_bytes / 512
     }
 
-    /// The leader's uncommitted entries: the most that all members can have pending. Members of
-    /// earlier releases forward more, and are rejected beyond this.
-    pub fn uncommitted_bytes(self) -> u64 {
+    /// The leader's uncommitted entries: the most that all members can have pending.
+    pub(crate) fn uncommitted_bytes(self) -> u64 {
         let members = limits::VOTERS_MAX as u64;
         (members * (self.pending_bytes() + self.request_bytes)).max(limits::UNCOMMITTED_BYTES_MAX)
     }

@@ -1,8 +1,12 @@
 //! Apply versions, and the version from which each feature or rule is in force.
 //!
 //! The apply version determines the semantics of commands: code branches on the one that the
-//! cluster has agreed on in the log. Versions 1 to 9 are frozen. A change to what applying does,
-//! even a bug fix, must take effect only from version 10, and gets a constant here.
+//! cluster has agreed on in the log. Versions 1 to 10 are frozen. A change to what applying does,
+//! even a bug fix, must take effect only from version 11, and gets a constant here.
+//!
+//! The rules of every version stay, since a log holds commands and not their effects. But clients
+//! are served only from [`APPLY_VERSION_SERVED_MIN`] on, so code that builds a command or a response
+//! never asks for an earlier version.
 //!
 //! | Version | Release | Checkpoint format | Main changes |
 //! |---|---|---|---|
@@ -15,17 +19,18 @@
 //! | 7 | 0.1.4 | 5 | shared space below a ceiling, unordered groups, the outcomes of batches, priorities and transfers in elections, slots, a history with gaps and busy sources, and job bodies on disk |
 //! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, turns for timers, penalties, moving slots, minimum holds, one suspect per worker, events for ended claims, safe points, a floor for timestamps, and restores that keep revisions |
 //! | 9 | 0.1.6 | 5 | results, errors and scheduled runs follow a majority of the disks, and the harm of penalties and of suspects is limited |
-//! | 10 | 0.1.7 | 5 | the progress, times and snoozes of jobs, and summaries of retained jobs |
+//! | 10 | 0.1.7 | 5 | the progress, times and snoozes of jobs, summaries of retained jobs, the rates, pauses and limits of groups, and takes from several queues |
 //!
-//! The constants follow in the order of their versions, and list the smaller changes too.
-
-/// The highest apply version of a machine that names no other: that of release 0.1.3.
-pub const APPLY_VERSION: u32 = 6;
+//! The constants follow in the order of their versions, and mark where applying branches.
 
 /// The highest apply version that this binary supports.
 pub const APPLY_VERSION_LATEST: u32 = 10;
 
-/// The apply version of the first release, and the lowest that members accept.
+/// The lowest apply version at which clients are served: that of the last release. Every peer that
+/// may connect supports it.
+pub const APPLY_VERSION_SERVED_MIN: u32 = 10;
+
+/// The apply version of the first release.
 pub const APPLY_VERSION_FIRST: u32 = 1;
 
 /// Checkpoints contain write orders.
@@ -37,22 +42,8 @@ pub(crate) const REVISION_HASH_SINCE: u32 = 2;
 pub(crate) const RECORDS_SINCE: u32 = 3;
 /// Entries carry a reliable wall-clock time, and an operator can accept the members' clocks.
 pub(crate) const WALL_CLOCK_SINCE: u32 = 3;
-/// Commands carry their caller, and can change users and roles.
-pub(crate) const AUTH_SINCE: u32 = 3;
-/// The leader can reserve timestamps.
-pub(crate) const TIMESTAMPS_SINCE: u32 = 3;
-/// A client can withdraw a request.
-pub(crate) const REQUEST_WITHDRAWAL_SINCE: u32 = 3;
 /// The slots that an acknowledgement frees do not count towards a session's limit of open requests.
 pub(crate) const FREED_SLOTS_UNCOUNTED_SINCE: u32 = 3;
-/// Commands and writes can have a guard.
-pub const GUARDS_SINCE: u32 = 3;
-/// Counters exist.
-pub const COUNTERS_SINCE: u32 = 3;
-/// Job queues exist.
-pub const QUEUES_SINCE: u32 = 3;
-/// Sequences exist.
-pub const SEQUENCES_SINCE: u32 = 3;
 
 /// The membership can change, and a cluster can be restored from a snapshot.
 pub(crate) const MEMBERSHIP_CHANGES_SINCE: u32 = 4;
@@ -62,40 +53,22 @@ pub(crate) const MEMBERSHIP_CHANGES_SINCE: u32 = 4;
 pub(crate) const RESTORE_NUMBERING_SINCE: u32 = 5;
 /// Entries carry the leader's quota, and sessions can be opened at the quota.
 pub(crate) const QUOTA_IN_ENTRIES_SINCE: u32 = 5;
-/// All peer links carry large commands.
-pub(crate) const LARGE_COMMANDS_SINCE: u32 = 5;
 /// Leases and sessions have the same permission rule, and guards are authorized.
 pub(crate) const UNIFIED_SESSION_ACCESS_SINCE: u32 = 5;
 /// A session needs no permission to release what it holds. Otherwise its renewals would keep a lock
 /// or job that its user can no longer release.
 pub const RELEASE_WITHOUT_PERMISSION_SINCE: u32 = 5;
-/// Shared locks and sets of locks exist.
-pub const LOCK_SETS_SINCE: u32 = 5;
-/// Barriers exist.
-pub const BARRIERS_SINCE: u32 = 5;
-/// Adding to a counter or setting it needs no session.
-pub const SESSIONLESS_COUNTERS_SINCE: u32 = 5;
 /// Queues have policies, results and totals. Schedules keep their run times when redeclared, and
 /// respect the limits of their queues.
 pub const QUEUE_POLICIES_SINCE: u32 = 5;
-/// Every member can parse authentication tokens that carry their issue time.
-pub const TOKEN_ISSUE_TIME_SINCE: u32 = 5;
 
 /// The state contains the history of events.
-pub const HISTORY_SINCE: u32 = 6;
-/// Commands and sessions carry the address of their client.
-pub const CLIENT_ADDRESSES_SINCE: u32 = 6;
-/// Locks have parties, and the parties of barriers have names.
-pub const PARTIES_SINCE: u32 = 6;
+pub(crate) const HISTORY_SINCE: u32 = 6;
 /// A native contender records that an etcd client has joined it, after which its grant cannot be
 /// downgraded.
 pub const ETCD_JOIN_MARKS_SINCE: u32 = 6;
 /// A wait for jobs is parked while no call is open for it.
 pub const PARKED_WAITS_SINCE: u32 = 6;
-/// Queues have an ordering, and jobs can form batches, replace others and limit their own attempts.
-pub const QUEUE_ORDERING_SINCE: u32 = 6;
-/// A schedule can be run on demand.
-pub const ON_DEMAND_RUNS_SINCE: u32 = 6;
 /// Changing a queue's rate limit keeps the spent tokens.
 pub const RATE_KEEPS_SPENT_TOKENS_SINCE: u32 = 6;
 
@@ -104,8 +77,6 @@ pub const RATE_KEEPS_SPENT_TOKENS_SINCE: u32 = 6;
 pub const SHARED_SPACE_SINCE: u32 = 7;
 /// A dropped call cannot withdraw a grant whose key a call to etcd's services has joined.
 pub const JOINED_GRANTS_KEPT_SINCE: u32 = 7;
-/// A queue's groups can be unordered.
-pub const UNORDERED_GROUPS_SINCE: u32 = 7;
 /// A turn stays with its group, and a job that is replaced during a claim goes to the back.
 pub const GROUP_TURNS_SINCE: u32 = 7;
 /// Waiters learn how their batches ended, and can count dead jobs as finished.
@@ -117,19 +88,17 @@ pub const EVICTIONS_BY_SIZE_SINCE: u32 = 7;
 /// Candidates have priorities, leadership can be transferred, and slots exist.
 pub const SUCCESSION_SINCE: u32 = 7;
 /// The history limits every field, and keeps the events of busy sources from evicting others.
-pub const BUSY_SOURCES_SINCE: u32 = 7;
+pub(crate) const BUSY_SOURCES_SINCE: u32 = 7;
 /// The history records the time that a restore loses, transactions and revocations that delete
 /// several keys, who deletes a lock's key, missed runs,
 /// and the range of jobs in a purge or redrive.
 pub const HISTORY_GAPS_SINCE: u32 = 7;
-/// Entries carry limits for payloads, and the bodies and headers of new jobs become payloads.
-pub const PAYLOADS_SINCE: u32 = 7;
 
 /// Entries carry [marks](crate::space), and one threshold decides what may grow.
 pub const MARKS_SINCE: u32 = 8;
 /// When many timers are due, primitives and queues take turns.
 pub(crate) const TIMER_TURNS_SINCE: u32 = 8;
-/// Instances that fail get a penalty, which users and released names call the bench.
+/// Instances that fail get a penalty, which users call the bench.
 pub const BENCH_SINCE: u32 = 8;
 /// Slots can be transferred and drained. Balancing takes the oldest grant, and a hash breaks ties.
 pub const SLOT_MOVES_SINCE: u32 = 8;
@@ -137,20 +106,12 @@ pub const SLOT_MOVES_SINCE: u32 = 8;
 pub const FULL_LEADER_DELAY_SINCE: u32 = 8;
 /// A transfer to the current leader keeps it from being preempted.
 pub const CHOSEN_LEADERS_SINCE: u32 = 8;
-/// An acquire can have a minimum hold.
-pub const MINIMUM_HOLDS_SINCE: u32 = 8;
 /// Jobs are marked as suspects, and no worker gets two of those at once.
 pub const SUSPECTS_SINCE: u32 = 8;
 /// A session gets an event when one of its claims is ended by anything but its own report.
 pub const CLAIM_EVENTS_SINCE: u32 = 8;
-/// A delete can spare the jobs that were replaced after a search found them.
-pub const CHECKED_DELETES_SINCE: u32 = 8;
-/// Safe points, with pins and holds.
-pub const SAFE_POINTS_SINCE: u32 = 8;
 /// An operator can raise timestamps, and choose where a restore continues.
-pub const FLOORS_SINCE: u32 = 8;
-/// The entry of a membership change says what has changed, which the history then records.
-pub(crate) const MEMBER_EVENTS_SINCE: u32 = 8;
+pub(crate) const FLOORS_SINCE: u32 = 8;
 
 /// Entries carry the marks of a majority of the disks, for data that would otherwise be lost.
 pub(crate) const MAJORITY_MARKS_SINCE: u32 = 9;
@@ -171,7 +132,3 @@ pub const FREE_PIN_MOVES_SINCE: u32 = 9;
 pub const JOB_STATUS_SINCE: u32 = 10;
 /// The backoff after an attempt's timeout is lengthened, differently for each job.
 pub const TIMEOUT_SPREAD_SINCE: u32 = 10;
-/// A group can have a rate, a pause and limits of its own.
-pub const GROUP_LIMITS_SINCE: u32 = 10;
-/// One take can name several queues.
-pub const SEVERAL_QUEUES_SINCE: u32 = 10;

@@ -288,7 +288,7 @@ impl Keyspace {
     }
 
     /// Whether [`Self::sweep`] has finished all compactions up to this revision.
-    pub fn is_swept(&self, revision: Revision) -> bool {
+    pub(crate) fn is_swept(&self, revision: Revision) -> bool {
         self.past.is_swept(revision)
     }
 

@@ -45,7 +45,7 @@ pub const SECRET_BYTES: usize = 16;
 pub const REQUESTS_OPEN_MAX: usize = 4_096;
 /// A request's contribution to the state size, excluding its response. It stands for the memory of
 /// its entry in the session's table. Changing it needs a new apply version.
-pub const SLOT_OVERHEAD_BYTES: u64 = 96;
+pub(crate) const SLOT_OVERHEAD_BYTES: u64 = 96;
 /// The highest client-assigned request ID. Higher ones are server tags for requests without an ID.
 /// Changing it needs a new apply version.
 pub const REQUEST_NUMBER_MAX: u64 = u64::MAX >> 1;
@@ -123,14 +123,14 @@ pub const ENDED_SESSIONS_KEPT: usize = 10_000;
 /// Forced releases that are retained, so that a former holder can learn why it lost its grant. With
 /// a reason of `REASON_BYTES_MAX` each, the reasons take 1 MiB. Changing it needs a new apply
 /// version.
-pub const FORCED_RELEASES_KEPT: usize = 1_024;
+pub(crate) const FORCED_RELEASES_KEPT: usize = 1_024;
 
 /// Commands in one Raft entry. They share the cost of replicating it, but are applied in one step,
 /// during which the member does nothing else.
-pub const ENTRY_COMMANDS_MAX: usize = 1_024;
+pub(crate) const ENTRY_COMMANDS_MAX: usize = 1_024;
 /// Bytes of commands in one Raft entry. A larger command gets an entry of its own. An entry is
 /// sent as a whole, so heartbeats wait for it.
-pub const ENTRY_BYTES_MAX: usize = 64 << 10;
+pub(crate) const ENTRY_BYTES_MAX: usize = 64 << 10;
 /// An estimate of the memory that an entry takes beyond its data. Without it, limits in bytes would
 /// not bound a long run of empty entries.
 pub const ENTRY_OVERHEAD_BYTES: usize = 192;
@@ -158,14 +158,14 @@ pub const READ_STEPS_MAX: usize = 4_096;
 /// since each range gets at least [`READ_STEPS_MIN`]. Further reads wait for the next iteration.
 pub const READ_STEPS_PER_TURN_MAX: usize = 65_536;
 /// Keys that a range may always visit; see [`READ_STEPS_PER_TURN_MAX`].
-pub const READ_STEPS_MIN: usize = 64;
+pub(crate) const READ_STEPS_MIN: usize = 64;
 /// The fixed cost of any read, in key lookups.
-pub const READ_STEPS_EACH: usize = 8;
+pub(crate) const READ_STEPS_EACH: usize = 8;
 /// The cost of decoding and copying one session or contender for a response, in key lookups.
 pub const READ_STEPS_LISTED: usize = 16;
 /// Local and confirmed reads that wait for an iteration with spare capacity. It matches
 /// `QUEUED_REQUESTS_MAX`, so a burst that fits in the inbox also fits here.
-pub const READABLE_MAX: usize = 65_536;
+pub(crate) const READABLE_MAX: usize = 65_536;
 /// Timers that one entry fires. More would make an entry slow to apply, and fewer would take more
 /// entries to work off a backlog. Changing it needs a new apply version.
 pub const TIMERS_PER_ENTRY_MAX: usize = 1_024;
@@ -180,24 +180,24 @@ pub const ENTRY_KEYS_MAX: usize = 4_096;
 pub const EXPIRY_WORK_PER_COMMAND_MAX: usize = 256;
 /// The delay after a full expiry command, in microseconds. Expiry then takes a tenth of each
 /// member's time, and 100,000 sessions without keys end in three seconds.
-pub const EXPIRY_PAUSE_US: u64 = 8_000;
+pub(crate) const EXPIRY_PAUSE_US: u64 = 8_000;
 
 /// Revisions that automatic compaction retains, so that a watcher can resume after a disconnection.
 /// More would cost memory, since each version that they have replaced stays in the state.
-pub const REVISIONS_KEPT: u64 = 1_000_000;
+pub(crate) const REVISIONS_KEPT: u64 = 1_000_000;
 /// How long automatic compaction keeps old revisions readable, in milliseconds. That lets a watcher
 /// resume after a restart or a short outage, while the old versions stay in memory.
-pub const HISTORY_KEPT_MS: u64 = 10 * 60 * 1_000;
+pub(crate) const HISTORY_KEPT_MS: u64 = 10 * 60 * 1_000;
 /// The history size above which automatic compaction retains less: a quarter of the default quota,
 /// so that old versions do not crowd out live keys.
-pub const HISTORY_BYTES_KEPT: u64 = 512 << 20;
+pub(crate) const HISTORY_BYTES_KEPT: u64 = 512 << 20;
 /// How many times the leader samples the revision during the retention period: once per second by
 /// default. A longer period makes the samples coarser, so that their number stays bounded.
-pub const COMPACTION_SAMPLES: u64 = 600;
+pub(crate) const COMPACTION_SAMPLES: u64 = 600;
 /// Compacted versions that one entry drops: a few milliseconds of work. At least
 /// `ENTRY_COMMANDS_MAX`, so that dropping keeps up with writes. Changing it needs a new apply
 /// version.
-pub const SWEPT_PER_ENTRY_MAX: usize = 4_096;
+pub(crate) const SWEPT_PER_ENTRY_MAX: usize = 4_096;
 /// A key version's contribution to the state size, excluding its key and value. It approximates
 /// memory use (see `primitives/tests/size.rs`): 180 bytes for an additional past version, 210 for a
 /// plain key, 400 for a lock. Members compare the sum, so changing it needs a new apply version.
@@ -211,7 +211,7 @@ pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// Queues, counters and sequences leave 1/n of the quota to follow-up jobs and keys: 128 MiB by
 /// default. Locks may exceed the quota by as much. Once less than that is free, the leader may drop
 /// history early. Changing it needs a new apply version.
-pub const QUOTA_PARTS_FREE: u64 = 16;
+pub(crate) const QUOTA_PARTS_FREE: u64 = 16;
 /// Entries between comparisons of the members' states. Each costs a message to every peer, and a
 /// longer interval lets a diverged member serve for longer. All members must use the same value.
 pub const DIGEST_EVERY: u64 = 128;
@@ -221,25 +221,25 @@ pub const DIGESTS_KEPT: usize = 64;
 
 /// Commands and reads queued for the node's thread: 32 iterations of `REQUESTS_PER_TURN_MAX`. That
 /// absorbs a burst, while a longer queue would only add latency under sustained overload.
-pub const QUEUED_REQUESTS_MAX: usize = 65_536;
+pub(crate) const QUEUED_REQUESTS_MAX: usize = 65_536;
 /// A separate limit for commands that free resources, so that locks can be released under overload.
-pub const QUEUED_PRIORITY_COMMANDS_MAX: usize = 65_536;
+pub(crate) const QUEUED_PRIORITY_COMMANDS_MAX: usize = 65_536;
 /// Bytes in either queue: twice `LARGE_COMMAND_BYTES_MAX`, so that the largest command fits beside
 /// others. The requests of a server's clients also count against its budget.
-pub const QUEUED_BYTES_MAX: usize = 64 << 20;
+pub(crate) const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// Renewals queued for the node's thread. Higher, so that overload does not expire sessions.
-pub const QUEUED_RENEWALS_MAX: usize = 262_144;
+pub(crate) const QUEUED_RENEWALS_MAX: usize = 262_144;
 /// Commands and reads accepted per iteration, plus as many that free resources: about 10 ms of
 /// work. Longer iterations would delay heartbeats.
 pub const REQUESTS_PER_TURN_MAX: usize = 2_048;
 /// Renewals accepted per iteration: also about 10 ms of work.
-pub const RENEWALS_PER_TURN_MAX: usize = 8_192;
+pub(crate) const RENEWALS_PER_TURN_MAX: usize = 8_192;
 /// Peer messages queued for the node's thread. Further ones are dropped, so this is far above the
 /// appends in flight, and only bounds the memory of a node that has fallen behind.
-pub const QUEUED_PEER_MESSAGES_MAX: usize = 65_536;
+pub(crate) const QUEUED_PEER_MESSAGES_MAX: usize = 65_536;
 /// Bytes of queued peer messages, even with a large [allowance](crate::allowance). It fits a
 /// command of `LARGE_COMMAND_BYTES_MAX` from each of `VOTERS_MAX` members.
-pub const QUEUED_PEER_BYTES_MAX: usize = 256 << 20;
+pub(crate) const QUEUED_PEER_BYTES_MAX: usize = 256 << 20;
 /// Commands accepted but not yet applied. It covers both command queues when they are full.
 pub const PENDING_COMMANDS_MAX: usize = 131_072;
 /// Requests on one node that wait on the same request ID. All are one client's retries, of which it
@@ -247,10 +247,10 @@ pub const PENDING_COMMANDS_MAX: usize = 131_072;
 pub const REQUESTS_PER_PLACE_MAX: usize = 8;
 /// The lowest limit on a leader's uncommitted entries, in bytes; the allowance may raise it. It
 /// must exceed `LARGE_COMMAND_BYTES_MAX`, so that the largest command fits beside others.
-pub const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 /// Bytes of entries in one append message, as in etcd. Larger appends let a follower catch up in
 /// fewer round trips, but each one in flight is a copy in the leader's memory.
-pub const APPEND_BYTES_MAX: u64 = 1 << 20;
+pub(crate) const APPEND_BYTES_MAX: u64 = 1 << 20;
 /// Bytes of messages that a peer connection sends at once; a heartbeat waits for one such frame.
 /// Appends are split to this size, but entries are not.
 pub const FRAME_BYTES: u64 = ENTRY_BYTES_MAX as u64;
@@ -259,28 +259,28 @@ pub const FRAME_BYTES: u64 = ENTRY_BYTES_MAX as u64;
 pub const APPENDS_INFLIGHT_MAX: usize = 32;
 /// Bytes of entries that a follower may lack before fewer appends are in flight to it. It bounds
 /// the copies queued for a slow follower, and fits six commands of `COMMAND_BYTES_MAX`.
-pub const BACKLOG_BYTES_MAX: u64 = 9 << 20;
+pub(crate) const BACKLOG_BYTES_MAX: u64 = 9 << 20;
 /// Bytes of entries after which a read from the log on disk ends. One read then fills a few
 /// appends, without bringing much of the log back into memory.
 pub const LOG_READ_BYTES: u64 = 4 << 20;
 /// Bytes of entries after which an iteration stops applying, so that heartbeats continue.
-pub const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
+pub(crate) const APPLIED_BYTES_PER_TURN_MAX: usize = 1 << 20;
 
 /// The default number of entries between checkpoints; more for a large state. Fewer would rewrite
 /// the whole state more often, and more would lengthen the replay after a restart.
 pub const CHECKPOINT_ENTRIES: u64 = 100_000;
 /// Log bytes after which a checkpoint is due, since startup must read them. More for a large state.
-pub const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
+pub(crate) const CHECKPOINT_LOG_BYTES: u64 = 64 << 20;
 /// Versions and sessions copied per iteration for a checkpoint: a fraction of a millisecond.
 pub const DRAWN_PER_TURN_MAX: usize = 2_048;
 /// Queued checkpoint parts, of up to [`DRAWN_PER_TURN_MAX`] versions each, before copying pauses. A
 /// few keep the writer busy, and more would only take memory while the disk is behind.
-pub const CHECKPOINT_PARTS_WAITING_MAX: usize = 16;
+pub(crate) const CHECKPOINT_PARTS_WAITING_MAX: usize = 16;
 /// Bytes of values hashed per iteration: also a fraction of a millisecond.
-pub const HASHED_BYTES_PER_TURN_MAX: usize = 4 << 20;
+pub(crate) const HASHED_BYTES_PER_TURN_MAX: usize = 4 << 20;
 /// Pending keyspace hash requests. They run one at a time and may take seconds each, so those in a
 /// longer queue would time out anyway.
-pub const HASHINGS_MAX: usize = 64;
+pub(crate) const HASHINGS_MAX: usize = 64;
 /// Their timeout, including queueing, in microseconds. A state at its quota takes a few seconds.
 /// The timeout is needed because callers do not signal cancellation.
 pub const HASHING_US_MAX: u64 = 60_000_000;
@@ -292,29 +292,29 @@ pub const LOG_BYTES_MAX: u64 = 1 << 30;
 pub const CHECKPOINT_CHUNK_BYTES: usize = 128 << 10;
 /// Checkpoint messages queued for the receiving member's disk: about 4 MiB, so that the network and
 /// the disk work concurrently.
-pub const CHECKPOINT_CHUNKS_QUEUED_MAX: usize = 32;
+pub(crate) const CHECKPOINT_CHUNKS_QUEUED_MAX: usize = 32;
 
 /// Bytes of events queued per watch stream; the last revision may exceed it. Further events stay in
 /// the history, so a larger queue would only let slow readers hold more memory.
 pub const WATCH_QUEUE_BYTES_MAX: u64 = 1 << 20;
 /// Bytes of events that a watch stream may queue even if stalled streams have filled the shared
 /// buffer. Small, since every stream can take this much outside that buffer.
-pub const WATCH_OWN_BYTES: u64 = 64 << 10;
+pub(crate) const WATCH_OWN_BYTES: u64 = 64 << 10;
 /// Consumed bytes at which a reader reports them, so that even the smallest queue resumes.
 pub const WATCH_CONSUMED_BYTES_MAX: u64 = WATCH_OWN_BYTES / 4;
 /// Changes scanned when a watcher is created, so that a nearly current one is live immediately.
-pub const WATCH_CHANGES_AT_ONCE: usize = 64;
+pub(crate) const WATCH_CHANGES_AT_ONCE: usize = 64;
 /// Changes scanned per iteration for lagging watchers, and as many for new ones: a few ms of work.
 pub const WATCH_CHANGES_PER_TURN_MAX: usize = 8_192;
 /// Changes scanned for one watcher before moving to the next, so that several lagging watchers
 /// advance in each iteration. Also bounds revisions per message.
-pub const WATCH_CHANGES_PER_STEP_MAX: usize = 1_000;
+pub(crate) const WATCH_CHANGES_PER_STEP_MAX: usize = 1_000;
 /// Event deliveries to live watchers per iteration: a few milliseconds of work. Later iterations
 /// send the rest from the history.
 pub const WATCH_DELIVERIES_PER_TURN_MAX: usize = 16_384;
 /// Watch requests queued for the node's thread. Further ones may be rejected. Like
 /// `QUEUED_REQUESTS_MAX`, it absorbs a burst, such as all clients reconnecting at once.
-pub const QUEUED_WATCHES_MAX: usize = 65_536;
+pub(crate) const QUEUED_WATCHES_MAX: usize = 65_536;
 
 /// Sessions per list response. A page is built in one step of the event loop, so a larger one would
 /// delay other requests, and a smaller one would need more round trips.
@@ -384,7 +384,7 @@ pub const RESULTS_EVICTED_MAX: usize = 1_024;
 pub const IDLE_QUEUES_MAX: usize = 1_000;
 /// While a timer runs, the leader logs an entry at least this often. This bounds how much a restart
 /// delays the timer, apart from time without a leader.
-pub const LOG_TIME_SAVED_EVERY_MS: u64 = 3_000;
+pub(crate) const LOG_TIME_SAVED_EVERY_MS: u64 = 3_000;
 /// Bytes of entries per list page. gRPC clients accept 4 MiB by default.
 pub const LIST_BYTES_MAX: usize = 3 << 20;
 /// Requests that wait for jobs of one queue. It allows a large fleet of idle workers, whose waits

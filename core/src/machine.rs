@@ -17,7 +17,9 @@ use bytes::Bytes;
 use conclave_proto::internal::{Guard, Request};
 
 use crate::{
-    apply_version::{APPLY_VERSION, HISTORY_SINCE, RESTORE_NUMBERING_SINCE},
+    apply_version::{
+        APPLY_VERSION_LATEST, APPLY_VERSION_SERVED_MIN, HISTORY_SINCE, RESTORE_NUMBERING_SINCE,
+    },
     auth::{Denied, Permit},
     flow::Flow,
     history::{self, Category, Recorder},
@@ -124,13 +126,15 @@ pub trait Machine: fmt::Debug + PartialEq + Sized {
     /// Decodes a command. Returns `None`, which stops the node, if any part or field is unknown.
     fn decode(bytes: Bytes) -> Option<Self::Command>;
 
-    /// The apply version that added this command. Members reject it until that version is active.
-    fn known_since(command: &Self::Command) -> u32;
+    /// The apply version that this command needs. Members reject it until that version is active.
+    fn known_since(_command: &Self::Command) -> u32 {
+        APPLY_VERSION_SERVED_MIN
+    }
 
-    /// The highest apply version that this machine supports, by default [`APPLY_VERSION`]. A cluster
-    /// with such a member goes no higher.
+    /// The highest apply version that this machine supports, by default the latest. A cluster with
+    /// such a member goes no higher.
     fn apply_version_max() -> u32 {
-        APPLY_VERSION
+        APPLY_VERSION_LATEST
     }
 
     // Running a command.

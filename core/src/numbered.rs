@@ -301,7 +301,7 @@ impl<T, N: Number> NumberMap<T, N> {
     }
 
     /// The items from this number on, in order, with their numbers.
-    pub fn entries_from(&self, number: N) -> impl Iterator<Item = (N, &T)> {
+    pub(crate) fn entries_from(&self, number: N) -> impl Iterator<Item = (N, &T)> {
         let blocks = self.blocks.range(number.split().0..);
         let all = blocks.flat_map(|(first, block)| {
             let numbers = block.offsets.map(|offset| first.at(offset));

@@ -21,7 +21,7 @@ const AHEAD: u64 = 3_000 << COUNTER_BITS;
 const STEP: u64 = 16 << COUNTER_BITS;
 /// Bounds how far timestamps lead the wall clock: `AHEAD`, plus seconds of clock skew. A restore
 /// continues this far ahead of the clock, so changing it needs a new apply version.
-pub const LEAD_MS_MAX: u64 = 10_000;
+pub(crate) const LEAD_MS_MAX: u64 = 10_000;
 /// Timestamps issued per microsecond at most: just under 2^17 per millisecond, which is half of the
 /// counter's range. No load can therefore take them far ahead of the clock.
 const PER_US: u64 = 131;

@@ -58,7 +58,6 @@ use crate::{
 pub use self::{
     deletions::{deletes_keys, describe_deleted},
     frozen::{FrozenState, Part},
-    recorded::describe_range,
     restored::{LARGE_REVISIONS_FROM, revisions_ahead_ms},
 };
 use self::{

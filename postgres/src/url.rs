@@ -169,7 +169,7 @@ fn split_login(text: &str) -> (&str, &str) {
 impl Tls {
     /// Follows libpq, except that the default CAs are the system's, and that `ssl` sets the default
     /// of `sslmode`. Unless its value plainly asks for less, it verifies the server, as `ssl=true`
-    /// does in JDBC and node-postgres. That includes `ssl=require`, on which users of 0.1.6 rely.
+    /// does in JDBC and node-postgres. That includes `ssl=require`.
     fn take(parameters: &mut Parameters<'_>) -> Result<Tls, &'static str> {
         // An empty value, as from an unset variable, must not turn off verification.
         let is_empty = |name| parameters.get(name) == Some(&"");

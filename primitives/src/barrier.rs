@@ -17,7 +17,6 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{BARRIERS_SINCE, PARTIES_SINCE},
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, Revision, SessionId},
@@ -166,14 +165,6 @@ impl Primitive for Barriers {
     fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
         let name = self.waits.name_of(&record.key)?;
         Some(Resource::Barrier.write(permit, &text(&name)))
-    }
-
-    fn known_since(command: &BarrierCommand) -> u32 {
-        if command.party.is_empty() {
-            BARRIERS_SINCE
-        } else {
-            PARTIES_SINCE
-        }
     }
 
     fn frees(_: &BarrierCommand) -> bool {

@@ -45,10 +45,6 @@ mod value;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{
-        APPLY_VERSION_FIRST, BENCH_SINCE, LOCK_SETS_SINCE, MINIMUM_HOLDS_SINCE, PARTIES_SINCE,
-        SLOT_MOVES_SINCE, SUCCESSION_SINCE,
-    },
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, Revision, SessionId},
@@ -348,29 +344,6 @@ impl Primitive for Contenders {
         ))
     }
 
-    fn known_since(command: &Command) -> u32 {
-        match command {
-            Command::LockAcquire(it) if it.at_least_ms != 0 => MINIMUM_HOLDS_SINCE,
-            Command::SlotsDrain(_) => SLOT_MOVES_SINCE,
-            Command::ElectResign(it) if it.failed => BENCH_SINCE,
-            Command::ElectCampaign(it) if it.priority != 0 || it.preempt_after_ms.is_some() => {
-                SUCCESSION_SINCE
-            }
-            Command::ElectTransfer(_) | Command::SlotsJoin(_) | Command::SlotsLeave(_) => {
-                SUCCESSION_SINCE
-            }
-            Command::LockAcquire(_)
-            | Command::LockRelease(_)
-            | Command::LockCancel(_)
-            | Command::LockForceRelease(_)
-            | Command::ElectCampaign(_)
-            | Command::ElectProclaim(_)
-            | Command::ElectResign(_) => APPLY_VERSION_FIRST,
-            Command::LockAcquireSet(set) if !set.party.is_empty() => PARTIES_SINCE,
-            Command::LockAcquireSet(_) | Command::LockDowngrade(_) => LOCK_SETS_SINCE,
-        }
-    }
-
     fn frees(command: &Command) -> bool {
         match command {
             Command::LockRelease(_)
@@ -641,6 +614,8 @@ impl Rejection {
     /// Describes the rejection for clients.
     pub fn describe(&self) -> Described {
         let described = |kind, reason, text: &str| Described::new(kind, reason, text.to_owned());
+        let not_holder = |text: &str| described(Kind::FailedPrecondition, "NOT_HOLDER", text);
+        let exhausted = |reason, text: &str| described(Kind::ResourceExhausted, reason, text);
         match self {
             Self::Invalid(invalid) => invalid.describe(),
             Self::SessionEnded(end) => session_ended(*end),
@@ -662,44 +637,34 @@ impl Rejection {
                 format!("the same owner is already holding or waiting, with token {token}"),
             )
             .with("token", token),
-            Self::NotHolder { forced: None } => described(
-                Kind::FailedPrecondition,
-                "NOT_HOLDER",
-                "no grant with this token is held",
-            ),
+            Self::NotHolder { forced: None } => not_holder("no grant with this token is held"),
             Self::NotHolder {
                 forced: Some(record),
-            } => Described::new(
-                Kind::FailedPrecondition,
-                "NOT_HOLDER",
-                format!("the grant was released by force: {}", record.reason),
-            )
+            } => not_holder(&format!(
+                "the grant was released by force: {}",
+                record.reason
+            ))
             .with("forced", &record.reason),
             Self::NotHeld => described(Kind::NotFound, "NOT_HELD", "not currently held"),
-            Self::TooManyRequests => described(
-                Kind::ResourceExhausted,
+            Self::TooManyRequests => exhausted(
                 "TOO_MANY_REQUESTS",
                 "the session has too many requests in flight",
             ),
-            Self::TooManyHolds => described(
-                Kind::ResourceExhausted,
+            Self::TooManyHolds => exhausted(
                 "TOO_MANY_ENTRIES",
                 "too many reentrant acquires share the grant",
             ),
-            Self::TooManyLocks => described(
-                Kind::ResourceExhausted,
+            Self::TooManyLocks => exhausted(
                 "TOO_MANY_LOCKS",
                 "the session holds or waits for too many locks and elections",
             ),
-            Self::TooManyShared => described(
-                Kind::ResourceExhausted,
+            Self::TooManyShared => exhausted(
                 "TOO_MANY_WAITS",
                 "the lock has too many shared holders and waiters",
             ),
-            Self::TooManyCandidates => Described::new(
-                Kind::ResourceExhausted,
+            Self::TooManyCandidates => exhausted(
                 "TOO_MANY_CANDIDATES",
-                format!(
+                &format!(
                     "priorities, and transfers to a named candidate, allow at most {} candidates",
                     limits::RANKED_CANDIDATES_MAX
                 ),
@@ -712,11 +677,9 @@ impl Rejection {
                 format!("the other members have {count} slots; stop them all to change the count"),
             )
             .with("count", count),
-            Self::NotExclusive => described(
-                Kind::FailedPrecondition,
-                "NOT_HOLDER",
-                "the grant is shared, and the guard requires an exclusive one",
-            ),
+            Self::NotExclusive => {
+                not_holder("the grant is shared, and the guard requires an exclusive one")
+            }
         }
     }
 }

@@ -5,7 +5,6 @@ mod wire;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{APPLY_VERSION_LATEST, GUARDS_SINCE, LOCK_SETS_SINCE},
     auth::{Denied, Permit},
     flow::Flow,
     history::{self, Recorder},
@@ -127,17 +126,6 @@ pub struct Guarded {
     pub guard: Option<Guard>,
     /// The command itself.
     pub command: Command,
-}
-
-impl Guarded {
-    fn known_since(&self) -> u32 {
-        let guarded = match &self.guard {
-            Some(guard) if guard.allow_shared => LOCK_SETS_SINCE,
-            Some(_) => GUARDS_SINCE,
-            None => 0,
-        };
-        guarded.max(self.command.known_since())
-    }
 }
 
 impl<C: Into<Command>> From<C> for Guarded {

@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{COUNTERS_SINCE, SESSIONLESS_COUNTERS_SINCE},
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, SessionId},
@@ -181,16 +180,6 @@ impl Primitive for Counters {
         }
         let is_counter = record.key.starts_with(COUNTERS);
         is_counter.then(|| Resource::Counter.write(permit, &name_of(record)))
-    }
-
-    fn known_since(command: &CounterCommand) -> u32 {
-        match command.command {
-            Some(Command::Add(_) | Command::Set(_)) if command.session_id == 0 => {
-                SESSIONLESS_COUNTERS_SINCE
-            }
-            Some(Command::Add(_) | Command::Set(_) | Command::Wait(_) | Command::Delete(_))
-            | None => COUNTERS_SINCE,
-        }
     }
 
     fn frees(command: &CounterCommand) -> bool {

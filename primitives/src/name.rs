@@ -243,7 +243,7 @@ pub(crate) fn plain_wait_of(key: &Bytes) -> Option<Bytes> {
 }
 
 /// The owner in a contender's key; empty if it is absent or malformed.
-pub fn owner_of(key: &[u8]) -> String {
+pub(crate) fn owner_of(key: &[u8]) -> String {
     let suffix = suffix(key);
     let owner = suffix
         .iter()

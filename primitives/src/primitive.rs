@@ -6,6 +6,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::APPLY_VERSION_SERVED_MIN,
     auth::{Denied, Permit},
     flow::Flow,
     history::Recorder,
@@ -35,8 +36,10 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     /// Builds the index from these keys and records.
     fn rebuild(keyspace: &Keyspace, records: &Records) -> Self;
 
-    /// The lowest apply version that supports this command.
-    fn known_since(command: &Self::Command) -> u32;
+    /// The apply version that this command needs. Members reject it until that version is active.
+    fn known_since(_command: &Self::Command) -> u32 {
+        APPLY_VERSION_SERVED_MIN
+    }
 
     /// Whether the command frees resources, like a release. Such commands take priority, and an
     /// overloaded server does not reject them.

@@ -64,12 +64,7 @@ mod suspects;
 mod totals;
 
 use conclave_core::{
-    apply_version::{
-        BATCH_OUTCOMES_SINCE, CHECKED_DELETES_SINCE, CLAIM_EVENTS_SINCE, GROUP_LIMITS_SINCE,
-        JOB_STATUS_SINCE, ON_DEMAND_RUNS_SINCE, PARKED_WAITS_SINCE, QUEUE_ORDERING_SINCE,
-        QUEUE_POLICIES_SINCE, QUEUES_SINCE, SEVERAL_QUEUES_SINCE, SUSPECT_LIMITS_SINCE,
-        SUSPECTS_SINCE, UNORDERED_GROUPS_SINCE,
-    },
+    apply_version::CLAIM_EVENTS_SINCE,
     auth::{Denied, Permit},
     flow::Flow,
     history::Recorder,
@@ -83,7 +78,7 @@ use conclave_core::{
     space::Footprint,
 };
 use conclave_proto::internal::{
-    Horizon, Job, JobClaim, NewJob, QueueAnswer, QueueCommand, Request, queue_answer::Kind as Kept,
+    Job, JobClaim, NewJob, QueueAnswer, QueueCommand, Request, queue_answer::Kind as Kept,
     queue_command::Command,
 };
 
@@ -290,54 +285,6 @@ impl Primitive for Queues {
 
     fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
         self.permits_claim_or_wait(permit, record)
-    }
-
-    fn known_since(command: &QueueCommand) -> u32 {
-        let newest = |jobs: &[NewJob]| jobs.iter().map(job_known_since).max().unwrap_or(0);
-        let policies = |are_used: bool| if are_used { QUEUE_POLICIES_SINCE } else { 0 };
-        let since = match &command.command {
-            Some(Command::Put(put)) => newest(&put.jobs),
-            Some(Command::Finish(it)) if it.snoozes.iter().any(|it| it.group) => GROUP_LIMITS_SINCE,
-            Some(Command::ConfigureGroup(_)) => GROUP_LIMITS_SINCE,
-            Some(Command::Finish(it))
-                if !it.progress.is_empty() || it.snoozes.iter().any(|it| it.is_undelivered) =>
-            {
-                newest(&it.jobs).max(JOB_STATUS_SINCE)
-            }
-            Some(Command::Reschedule(it)) if it.clear_progress => JOB_STATUS_SINCE,
-            Some(Command::Finish(it)) => {
-                newest(&it.jobs).max(policies(it.results.len() + it.snoozes.len() > 0))
-            }
-            Some(Command::Configure(it)) => match it.settings.unwrap_or_default() {
-                settings if settings.group_rate.is_some() => GROUP_LIMITS_SINCE,
-                settings if settings.ordering.is_some_and(|it| it.unordered()) => {
-                    UNORDERED_GROUPS_SINCE
-                }
-                settings if settings.ordering.is_some() => QUEUE_ORDERING_SINCE,
-                settings => policies(settings.policy.is_some()),
-            },
-            Some(Command::Delete(delete)) if delete.found_at != 0 => CHECKED_DELETES_SINCE,
-            Some(Command::Delete(delete)) => policies(delete.claimed),
-            Some(Command::Schedule(it)) => {
-                let job = it.schedule.as_ref().and_then(|it| it.job.as_ref());
-                job.map_or(0, job_known_since)
-            }
-            Some(Command::Take(take)) if !take.more_queues.is_empty() => SEVERAL_QUEUES_SINCE,
-            Some(Command::Take(take)) if take.held.is_some() => SUSPECT_LIMITS_SINCE,
-            Some(Command::Take(take)) if take.has_suspect => SUSPECTS_SINCE,
-            Some(Command::Park(_)) => PARKED_WAITS_SINCE,
-            Some(Command::Run(_)) => ON_DEMAND_RUNS_SINCE,
-            Some(Command::Dates(runs)) => policies(runs.horizon() != Horizon::Unknown),
-            Some(
-                Command::Take(_)
-                | Command::Reschedule(_)
-                | Command::Purge(_)
-                | Command::Redrive(_)
-                | Command::Gone(_),
-            )
-            | None => 0,
-        };
-        since.max(QUEUES_SINCE)
     }
 
     fn frees(command: &QueueCommand) -> bool {
@@ -700,20 +647,6 @@ impl Rejection {
                 "the queue's backoff would exceed its maximum backoff; change both",
             ),
         }
-    }
-}
-
-/// The first apply version that knows all options of this job.
-fn job_known_since(job: &NewJob) -> u32 {
-    if job.even_if_failed {
-        BATCH_OUTCOMES_SINCE
-    } else if !job.batch.is_empty() || !job.after.is_empty() || job.replace || job.attempts_max != 0
-    {
-        QUEUE_ORDERING_SINCE
-    } else if job.attempt_timeout_ms != 0 || job.result_kept_ms != 0 {
-        QUEUE_POLICIES_SINCE
-    } else {
-        QUEUES_SINCE
     }
 }
 

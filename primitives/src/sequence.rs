@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{SEQUENCES_SINCE, TRIMMED_SEQUENCES_SINCE},
+    apply_version::TRIMMED_SEQUENCES_SINCE,
     auth::{Denied, Permit},
     flow::Flow,
     history::Recorder,
@@ -99,13 +99,6 @@ impl Primitive for Sequences {
         NamedSessions {
             lease,
             ..NamedSessions::sender(command.session_id)
-        }
-    }
-
-    fn known_since(command: &SequenceCommand) -> u32 {
-        match command.command {
-            Some(Command::NextWithoutRoom(_)) => TRIMMED_SEQUENCES_SINCE,
-            Some(Command::Next(_) | Command::Forget(_)) | None => SEQUENCES_SINCE,
         }
     }
 

@@ -89,7 +89,7 @@ pub async fn issuer_rejection(key_set: &[u8], token: &str) -> String {
         .keyring
         .end_fetch(parse_key_set(key_set), now_ms());
     let logins = Logins::new(4, None, issuers);
-    let login = logins.login(&Auth::default(), token, 1).await;
+    let login = logins.login(&Auth::default(), token).await;
     let (Rejection::Invalid(why) | Rejection::Unknown(why) | Rejection::NoKeys(why)) =
         login.expect_err("there are no users");
     why

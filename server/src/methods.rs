@@ -66,19 +66,27 @@ macro_rules! define_methods {
     };
 }
 
-/// A call on a channel may be named `LABEL@VERSION`, so that members which do not know the request
-/// fields of that apply version reject it. Returns the label if this binary knows them.
+/// Other names of methods, which the schema has and some clients send.
+const ALIASES: [(&str, &str); 3] = [
+    ("Queue/Submit", "Queue/Put"),
+    ("Queue/Complete", "Queue/Finish"),
+    ("Queue/Declare", "Queue/Schedule"),
+];
+
+/// The label of the method with this name, which may be one of the [`ALIASES`]. On a channel, it
+/// may also end in `@VERSION`, so that a server which lacks that apply version finds no method.
 pub(crate) fn label_of(name: &str) -> &str {
-    match name.split_once('@') {
-        Some((label, version))
-            if version
-                .parse()
-                .is_ok_and(|it: u32| it <= APPLY_VERSION_LATEST) =>
-        {
-            label
-        }
+    let is_known = |version: &str| {
+        version
+            .parse()
+            .is_ok_and(|it: u32| it <= APPLY_VERSION_LATEST)
+    };
+    let name = match name.split_once('@') {
+        Some((name, version)) if is_known(version) => name,
         _ => name,
-    }
+    };
+    let alias = ALIASES.iter().find(|(alias, _)| *alias == name);
+    alias.map_or(name, |(_, label)| label)
 }
 
 impl Method {
@@ -232,6 +240,16 @@ mod tests {
         let named = |version| Method::named(&format!("Barrier/Wait@{version}"));
         assert_eq!(named(APPLY_VERSION_LATEST), Some(Method::BarrierWait));
         assert_eq!(named(APPLY_VERSION_LATEST + 1), None);
+    }
+
+    #[test]
+    fn an_alias_is_the_same_method() {
+        assert_eq!(Method::named("Queue/Submit@6"), Some(Method::QueuePut));
+        assert_eq!(
+            Method::at("/conclave.v1.Queue/Declare"),
+            Some(Method::QueueSchedule)
+        );
+        assert!(releases_resource("Queue/Complete"));
     }
 
     #[test]

@@ -22,7 +22,6 @@ mod lineage;
 pub(crate) mod membership;
 mod outbox;
 mod payloads;
-mod releases;
 pub(crate) mod standing;
 mod survey;
 mod wire;
@@ -38,8 +37,8 @@ use std::{
 };
 
 use conclave_core::{
-    checkpoint::Sink, cluster_formation::Listed, disk::OpenDirectory, ids::NodeId, node::Handle,
-    replica::Fetch, roster::Roster, state::State,
+    checkpoint::Sink, cluster_formation::Listed, disk::OpenDirectory, ids::NodeId, log::Recovered,
+    node::Handle, replica::Fetch, roster::Roster, state::State,
 };
 use conclave_primitives::Coordinator;
 use conclave_proto::internal::{PeerGreeting, PeerMessage};
@@ -52,11 +51,10 @@ use crate::{
     net::{self, acceptor::Acceptor},
     storage::{Storage, founding},
 };
-pub(crate) use dial::request_membership;
+pub(crate) use dial::{request_membership, runs_old_release};
 pub(crate) use dialler::Dialler;
 use lineage::LineageFile;
 use outbox::Outbox;
-use releases::Release;
 pub(crate) use survey::Reporter;
 use survey::Survey;
 
@@ -77,7 +75,8 @@ pub(crate) struct Peers {
     began_empty: Option<Instant>,
     known: watch::Sender<Known>,
     lineage: Mutex<LineageFile>,
-    releases: Mutex<BTreeMap<NodeId, Release>>,
+    /// The release that each peer ran when it last sent a greeting.
+    releases: Mutex<BTreeMap<NodeId, String>>,
     /// The process of each peer that last responded at its address.
     boots: Mutex<BTreeMap<NodeId, u64>>,
     replaced: SetOnce<NodeId>,
@@ -109,18 +108,23 @@ struct Link {
     outbox: Arc<Outbox>,
 }
 
+/// How the process `boot` of the member with this log introduces itself.
+fn greeting(log: &Recovered, boot: u64) -> PeerGreeting {
+    PeerGreeting {
+        cluster_id: log.identity.cluster,
+        node: log.identity.node.0,
+        incarnation: log.identity.incarnation,
+        boot,
+        protocol: PROTOCOL,
+    }
+}
+
 impl Peers {
     /// Creates the links without starting them.
     pub(crate) fn new(settings: &Settings, storage: &Storage, boot: u64, dialler: Dialler) -> Self {
         let topology = &settings.topology;
         let log = &storage.recovered;
-        let greeting = PeerGreeting {
-            cluster_id: topology.cluster,
-            node: topology.own().id.0,
-            incarnation: log.identity.incarnation,
-            boot,
-            protocol: PROTOCOL,
-        };
+        let greeting = greeting(log, boot);
         let peers = Self {
             greeting,
             name: settings.name.clone(),

@@ -22,6 +22,7 @@ pub mod shutdown;
 mod space;
 mod startup;
 pub mod systemd;
+mod upgrade;
 pub(crate) mod wiring;
 
 use std::{
@@ -190,6 +191,7 @@ impl Server {
         memory_limit::warn_if_too_low(&settings);
         startup::force_if_asked(options, &mut settings)?;
         let storage = Storage::open(&settings)?;
+        upgrade::check(&settings, &storage)?;
         issuers::restore(&logins.issuers, &settings.data_dir);
         let metered = Arc::new(Metrics::new().timing_calls(options.times_calls));
         let acceptor = client_acceptors(&settings, &metered)?;

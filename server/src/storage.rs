@@ -37,6 +37,7 @@ use std::{
 };
 
 use conclave_core::{
+    apply_version::{APPLY_VERSION_FIRST, APPLY_VERSION_SERVED_MIN},
     checkpoint::{self, FjallCheckpoints, RestoreError},
     disk::{FileDisk, OpenDirectory, RangeReader},
     ids::{Index, NodeId},
@@ -46,6 +47,8 @@ use conclave_core::{
     state::State,
 };
 use conclave_primitives::Coordinator;
+use conclave_proto::internal::{Entry, command::Body};
+use prost::Message as _;
 use rustix::io::Errno;
 
 pub(crate) use self::start_checks::{
@@ -54,6 +57,7 @@ pub(crate) use self::start_checks::{
 use crate::{
     config::options::{ClusterState, Settings, Topology},
     random::random,
+    releases::OLDEST_PEER,
 };
 
 pub(crate) const LOG: &str = "log";
@@ -144,6 +148,24 @@ impl Storage {
         }))
     }
 
+    /// The apply version at the end of the log, or the first one after the checkpoint that is served.
+    /// `None` if there is no data yet, or if the state must come from another member.
+    pub(crate) fn apply_version(&self, data_dir: &Path) -> Result<Option<u32>, StorageError> {
+        let Some(state) = &self.state else {
+            return Ok(None);
+        };
+        let mut version = Some(state.system().apply_version()).filter(|_| state.applied() > 0);
+        let mut after = state.applied();
+        while version < Some(APPLY_VERSION_SERVED_MIN) {
+            let Some(entries) = self.evicted_after(after, data_dir)? else {
+                return Ok(version.max(least_version(&self.recovered.entries)));
+            };
+            version = version.max(least_version(&entries));
+            after += entries.len() as u64;
+        }
+        Ok(version)
+    }
+
     /// Reads some of the evicted entries that follow an index; `None` if there are none.
     fn evicted_after(
         &self,
@@ -188,6 +210,17 @@ impl Storage {
     }
 }
 
+/// The apply version that is in force after these entries, at least; `None` if they have no commands.
+fn least_version(entries: &[LogEntry]) -> Option<u32> {
+    // A malformed entry stops the member when it is applied.
+    let decoded = entries.iter().flat_map(|it| Entry::decode(it.data.clone()));
+    let versions = decoded.flat_map(|it| it.commands).map(|it| match it.body {
+        Some(Body::RaiseApplyVersion(raise)) => raise.version,
+        _ => APPLY_VERSION_FIRST,
+    });
+    versions.max()
+}
+
 fn layout(settings: &Settings) -> Layout {
     let default = Layout::default();
     Layout {
@@ -198,6 +231,16 @@ fn layout(settings: &Settings) -> Layout {
 
 pub(crate) fn open_checkpoints(data_dir: &Path) -> Result<FjallCheckpoints, StorageError> {
     FjallCheckpoints::open(data_dir.join(CHECKPOINTS)).map_err(failed(data_dir))
+}
+
+/// Fails if the member is to hold the upgrade, although its data has an apply version that is not
+/// served. Raising that ends every rollback, and without it no client would be served.
+pub(crate) fn check_hold(settings: &Settings, version: u32) -> Result<(), StorageError> {
+    if settings.hold_upgrade && version < APPLY_VERSION_SERVED_MIN {
+        let path = settings.data_dir.clone();
+        return Err(StorageError::TooOldToHold { path, version });
+    }
+    Ok(())
 }
 
 /// Locks out other starts and restores, and fails if a server is running. A running server holds
@@ -431,6 +474,13 @@ pub enum StorageError {
     #[error("a restore into {} did not finish: run it again, or delete the directory to abandon \
         it", path.display())]
     RestoreUnfinished { path: PathBuf },
+    #[error(
+        "--hold-upgrade cannot keep a rollback possible: the data in {} has apply version {version}, \
+         and this release serves only from version {APPLY_VERSION_SERVED_MIN}; finish the upgrade to \
+         {OLDEST_PEER} first, or save a snapshot with the old program and start without the flag",
+        path.display()
+    )]
+    TooOldToHold { path: PathBuf, version: u32 },
 }
 
 #[cfg(test)]

@@ -7,9 +7,13 @@ use conclave_proto::internal::{
 
 use super::records::{Sum, encode, format_of};
 use crate::{
-    apply_version::{APPLY_VERSION, FLOORS_SINCE, HISTORY_GAPS_SINCE, RESTORE_NUMBERING_SINCE},
+    apply_version::{FLOORS_SINCE, HISTORY_GAPS_SINCE, RESTORE_NUMBERING_SINCE},
     ids::{Index, Revision, Term},
 };
+
+/// The apply version with which etcd's data, and data before version 5, is restored. It is part of
+/// the cluster ID, so members of different releases must agree on it.
+const OLD_DATA_RESTORED_AT: u32 = 6;
 
 /// Converts the old cluster's records into the new cluster's, one at a time. The conversion is
 /// deterministic, so each member can run it independently.
@@ -59,7 +63,7 @@ impl FirstCheckpoint {
     /// data is upgraded to version 6, since a restore by its rules would repeat job numbers.
     pub fn apply_version(old: u32) -> u32 {
         match old {
-            0..RESTORE_NUMBERING_SINCE => APPLY_VERSION,
+            0..RESTORE_NUMBERING_SINCE => OLD_DATA_RESTORED_AT,
             old => old,
         }
     }

@@ -506,10 +506,6 @@ mod tests {
             Ok(())
         }
 
-        fn known_since(command: &Infallible) -> u32 {
-            match *command {}
-        }
-
         fn request(command: &Infallible) -> Option<(SessionId, &Request)> {
             match *command {}
         }

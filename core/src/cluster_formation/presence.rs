@@ -41,10 +41,9 @@ impl Presence {
     ///
     /// A machine that was replaced may boot again, and ask for the removal of its healthy successor.
     /// Silence is not enough either, since the successor may be restarting. `process` is that of
-    /// the request, or 0 if it comes from 0.1.5.
+    /// the request.
     pub fn confirms_request_of(&self, process: u64) -> bool {
-        matches!(self, Self::Outsider(it) if process == 0 || it.process == process)
-            || planted!(GrantASeatUnchecked)
+        matches!(self, Self::Outsider(it) if it.process == process) || planted!(GrantASeatUnchecked)
     }
 }
 
@@ -64,11 +63,11 @@ pub struct Outsider {
 pub struct View {
     /// The cluster ID. Two clusters have the same one if they began with the same settings or disk.
     pub cluster: u64,
-    /// The member that responds; 0 if it is a waiting one of 0.1.5.
+    /// The member that responds.
     pub node: NodeId,
-    /// Random for each start; 0 before 0.1.6.
+    /// Random for each start.
     pub process: u64,
-    /// Its list; empty without one, and before 0.1.6.
+    /// Its list; empty without one.
     pub list: Vec<Listed>,
     /// The members.
     pub roster: Roster,
@@ -84,8 +83,8 @@ pub struct View {
 pub enum Leader {
     /// The member knows none.
     Absent,
-    /// There may be one. Members before 0.1.5 do not say, and a learner has no election timeout
-    /// after which it would forget a leader that has gone silent.
+    /// There may be one. A learner has no election timeout after which it would forget a leader
+    /// that has gone silent.
     Presumed,
     /// A voter has heard from one within its election timeout.
     Reported,
@@ -95,11 +94,6 @@ impl View {
     /// Whether the cluster may have a leader.
     pub fn has_leader(&self) -> bool {
         self.leader != Leader::Absent
-    }
-
-    /// Whether this member calls [`Presence::confirms_request_of`] before it lets a server join.
-    pub fn confirms_requests(&self) -> bool {
-        self.process != 0
     }
 
     /// Whether this can be the cluster that the server `name` means with its `list`.

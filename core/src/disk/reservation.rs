@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-/// Releases before 0.1.5 ignore this file.
+/// The file that holds the reserved space.
 pub(super) const SPARE: &str = "spare";
 /// The unit of a file's count of blocks.
 const BLOCK_BYTES: u64 = 512;

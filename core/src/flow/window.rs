@@ -220,7 +220,7 @@ impl<T> Window<T> {
     }
 
     /// Whether a waiting command may start. The rate limiter's clock advances with each iteration.
-    pub fn can_start(&self) -> bool {
+    pub(crate) fn can_start(&self) -> bool {
         let is_allowed =
             |(flow, bytes, _): &(Flow, u64, _)| self.rate_limiter.allows(*flow, *bytes);
         self.has_room() && self.waiting.peek().is_some_and(is_allowed)

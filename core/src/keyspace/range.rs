@@ -62,7 +62,7 @@ impl KeyRange {
     }
 
     /// Converts the range to wire format; see [`KeyRange::new`].
-    pub fn into_wire(self) -> (Bytes, Bytes) {
+    pub(crate) fn into_wire(self) -> (Bytes, Bytes) {
         let end = match self.end {
             Bound::Included(_) => Bytes::new(),
             Bound::Excluded(end) => end,
@@ -117,7 +117,7 @@ impl KeyRange {
     }
 
     /// The key, if this is a single-key range.
-    pub fn as_single(&self) -> Option<&Bytes> {
+    pub(crate) fn as_single(&self) -> Option<&Bytes> {
         matches!(self.end, Bound::Included(_)).then_some(&self.start)
     }
 

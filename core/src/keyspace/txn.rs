@@ -16,7 +16,6 @@ use conclave_proto::internal::{DeleteRange, Put, Txn};
 
 pub use self::{
     checks::{check, check_delete, check_put, check_range},
-    chosen::check_state_for_range,
     compares::compare,
 };
 use self::{

@@ -120,11 +120,11 @@ impl<M: Machine> Handle<M> {
         self.shared.health.load()
     }
 
-    /// Whether the users in [`Handle::status`] may authorize calls. Until a member has
-    /// caught up after its start, they may lack changes, or be missing altogether.
+    /// Whether this member may take calls. Until it has caught up after its start, the users in
+    /// [`Handle::status`] may be outdated or missing, and its apply version may be too old.
     /// A member that has waited in vain for a leader loses this again if it finds one later.
-    pub fn knows_users(&self) -> bool {
-        self.shared.knows_users.load(Ordering::Acquire)
+    pub fn takes_calls(&self) -> bool {
+        self.shared.takes_calls.load(Ordering::Acquire)
     }
 
     /// The highest apply version that a member accepts; `None` if it has never served.

@@ -27,7 +27,7 @@ pub(super) struct Shared<M: Machine> {
     pub(super) status: Mutex<Arc<Status>>,
     pub(super) health: AtomicHealth,
     /// Set only while `status` has such users.
-    pub(super) knows_users: AtomicBool,
+    pub(super) takes_calls: AtomicBool,
     /// The highest apply version of each member in `Status::members`.
     pub(super) apply_versions: Mutex<BTreeMap<NodeId, u32>>,
     pub(super) log_bytes: AtomicU64,
@@ -63,7 +63,7 @@ impl<M: Machine> Shared<M> {
             wake,
             status: Mutex::default(),
             health: AtomicHealth::default(),
-            knows_users: AtomicBool::new(false),
+            takes_calls: AtomicBool::new(false),
             apply_versions: Mutex::default(),
             log_bytes: AtomicU64::new(0),
             log_cache_bytes: AtomicU64::new(0),
@@ -98,7 +98,7 @@ impl<M: Machine> Shared<M> {
             health.holds_back_jobs = replica.holds_back_jobs();
         });
         let space = replica.space();
-        *unpoisoned(self.space.lock()) = (space, replica.space_effects(&space));
+        *unpoisoned(self.space.lock()) = (space, replica.space_effects());
         *unpoisoned(self.watch_buffer.lock()) = replica.watch_buffer();
         self.publish_status(replica);
     }
@@ -113,9 +113,9 @@ impl<M: Machine> Shared<M> {
     }
 
     fn publish_status(&self, replica: &Replica<M>) {
-        // The shared `knows_users` is cleared before the status is published, and set only after that.
-        let knows_users = replica.knows_users();
-        self.knows_users.fetch_and(knows_users, Ordering::Release);
+        // The shared `takes_calls` is cleared before the status is published, and set only after that.
+        let takes_calls = replica.takes_calls();
+        self.takes_calls.fetch_and(takes_calls, Ordering::Release);
         let mut published = unpoisoned(self.status.lock());
         if **published != *replica.status() {
             if !Arc::ptr_eq(&published.members, &replica.status().members) {
@@ -125,6 +125,6 @@ impl<M: Machine> Shared<M> {
             }
             *published = Arc::new(replica.status().clone());
         }
-        self.knows_users.store(knows_users, Ordering::Release);
+        self.takes_calls.store(takes_calls, Ordering::Release);
     }
 }

@@ -85,17 +85,6 @@ impl Intake {
         usage.knows_absent.then_some(usage.missing as u64)
     }
 
-    /// Returns how many of the `live_bytes` of payloads the store has, and so need not fetch.
-    pub(crate) fn held_bytes(&self, live_bytes: u64) -> u64 {
-        let usage = self.store.usage();
-        let stored = usage.intact_bytes + self.store.fresh_bytes();
-        if usage.knows_absent && usage.missing == 0 {
-            live_bytes
-        } else {
-            live_bytes.min(stored)
-        }
-    }
-
     /// Whether enough payloads have arrived for a cut.
     pub(crate) fn is_cut_due(&self) -> bool {
         self.unsealed_bytes >= self.store.pack_bytes

@@ -366,19 +366,16 @@ fn condemning_erases_single_dead_payloads_and_rewrites_no_other_pack() {
 
 #[test]
 fn absent_payloads_are_counted_only_from_a_current_cut_and_take_no_space() {
-    let (mut member, live_bytes) = (Member::with_packs(2), 20 * BYTES as u64);
+    let mut member = Member::with_packs(2);
     member.disk.remove(&pack::name(1)).unwrap();
     member.store.check_files().unwrap();
-    assert_eq!(member.intake.held_bytes(live_bytes), live_bytes / 2);
     member.disk.sync_directory().unwrap();
     let mut member = member.restart(&mut || true);
     assert_eq!(member.intake.missing(), None);
     member.settle(SealPolicy::All).unwrap();
     assert_eq!(member.intake.missing(), Some(10));
-    assert_eq!(member.intake.held_bytes(live_bytes), live_bytes / 2);
     member.repair();
     assert_eq!(member.intake.missing(), Some(0));
-    assert_eq!(member.intake.held_bytes(live_bytes), live_bytes);
 }
 
 #[test]

@@ -15,7 +15,6 @@ use super::{
     versions::{is_known_to_all, reject_unknown},
 };
 use crate::{
-    apply_version::{AUTH_SINCE, CLIENT_ADDRESSES_SINCE, TIMESTAMPS_SINCE},
     auth::{Caller, Denied},
     ids::{Attachment, NodeId, RequestNumber, SessionId},
     machine::Machine,
@@ -91,16 +90,6 @@ impl Arrivals {
     }
 
     fn accept<M: Machine>(&mut self, base: &Base<M>, command: Submission) {
-        // Older members do not know these fields.
-        let version = base.apply_version();
-        let address = command
-            .address
-            .filter(|_| version >= CLIENT_ADDRESSES_SINCE);
-        let caller = if version >= AUTH_SINCE {
-            command.caller.to_schema()
-        } else {
-            None
-        };
         let origin = Origin {
             node: base.config.node.0,
             boot: base.config.boot,
@@ -109,8 +98,8 @@ impl Arrivals {
         let accepted = Command {
             origin: Some(origin),
             body: Some(command.body),
-            caller,
-            address: address.as_deref().unwrap_or_default().to_owned(),
+            caller: command.caller.to_schema(),
+            address: command.address.as_deref().unwrap_or_default().to_owned(),
         };
         self.arrived.commands.push((command.number, accepted));
         self.arrived.piggybacked.extend(command.renews);
@@ -158,7 +147,7 @@ impl Arrivals {
         if recovery.is_behind(base) {
             return base.redirect(number);
         }
-        if base.apply_version() < TIMESTAMPS_SINCE {
+        if base.awaits_version() {
             return reject_unknown(base, number);
         }
         let from = ReplyTo::Here(number);

@@ -9,7 +9,7 @@ use super::{
     recent_events::RecentEvents,
 };
 use crate::{
-    apply_version::APPLY_VERSION_FIRST,
+    apply_version::APPLY_VERSION_SERVED_MIN,
     clock::Clock,
     consensus::{Consensus, ticks_per_heartbeat},
     ids::{LogTime, NodeId, RequestNumber, Term},
@@ -97,6 +97,11 @@ impl<M: Machine> Base<M> {
 
     pub(super) fn apply_version(&self) -> u32 {
         self.state.system().apply_version()
+    }
+
+    /// Whether the apply version must be [raised](super::versions) before clients are served.
+    pub(super) fn awaits_version(&self) -> bool {
+        self.apply_version() < APPLY_VERSION_SERVED_MIN
     }
 
     pub(super) fn leader_and_term(&self) -> Option<(NodeId, Term)> {
@@ -220,7 +225,7 @@ impl<M: Machine> Base<M> {
     /// The highest apply version that this member accepts.
     fn published_version(&self) -> u32 {
         if self.config.hold_upgrade {
-            self.apply_version().max(APPLY_VERSION_FIRST)
+            self.apply_version().max(APPLY_VERSION_SERVED_MIN)
         } else {
             M::apply_version_max()
         }

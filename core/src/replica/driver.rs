@@ -39,16 +39,16 @@ impl<M: Machine> Replica<M> {
         Ok((&self.base.state, self.base.log_time()))
     }
 
-    pub(crate) fn knows_users(&self) -> bool {
-        self.recovery.knows_users(&self.base)
+    pub(crate) fn takes_calls(&self) -> bool {
+        self.recovery.takes_calls(&self.base)
     }
 
     pub(crate) fn space(&self) -> space::Report {
         super::space::report(&self.base, &self.payloads)
     }
 
-    pub(crate) fn space_effects(&self, report: &space::Report) -> space::Effects {
-        super::space::effects(&self.base, &self.payloads, report)
+    pub(crate) fn space_effects(&self) -> space::Effects {
+        super::space::effects(&self.base, &self.payloads)
     }
 
     /// This node's status as of its last iteration.

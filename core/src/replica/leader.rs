@@ -204,9 +204,14 @@ impl Leadership {
 
     /// Whether this leader has applied all entries of earlier terms, and knows the time. Until
     /// then, whatever it proposed or stamped would be based on the past.
+    fn is_current<M: Machine>(&self, base: &Base<M>) -> bool {
+        let has_applied_all = self.term == base.state.term();
+        (has_applied_all || planted!(ProposeWhileReplaying)) && !self.awaits_clocks(base)
+    }
+
+    /// Whether it may propose more than the end of a restore, and the apply version that is served.
     fn may_propose<M: Machine>(&self, base: &Base<M>) -> bool {
-        let is_current = self.term == base.state.term();
-        (is_current || planted!(ProposeWhileReplaying)) && !self.awaits_clocks(base)
+        self.is_current(base) && !base.awaits_version()
     }
 
     /// When this leader needs an iteration, by CLOCK_BOOTTIME.
@@ -223,7 +228,10 @@ impl Leadership {
             ]
         });
         let proposals = proposals.into_iter().flatten().flatten();
-        proposals.chain(self.commits.due_us()).min()
+        let must_raise =
+            base.awaits_version() && self.is_current(base) && self.version_entry <= applied;
+        let raise_us = must_raise.then_some(now_us + TIMER_RETRY_US);
+        proposals.chain(raise_us).chain(self.commits.due_us()).min()
     }
 }
 
@@ -242,6 +250,7 @@ impl<M: Machine> Leader<'_, M> {
         }
         self.confirm_timestamps(arrived.timestamps);
         if !self.may_propose() {
+            self.raise_apply_version();
             return self.hold(commands);
         }
         let mut commands = self.batched(commands);

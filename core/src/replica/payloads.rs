@@ -2,7 +2,6 @@
 //! exchanges reports on the members' disks, and `v7` has their older fields.
 
 mod disk_space;
-mod v7;
 
 use std::sync::Arc;
 

@@ -63,11 +63,13 @@ impl Recovery {
         self.may_read(base) && !self.is_catching_up(base)
     }
 
-    /// Whether the users and roles in the state are fit to authorize calls. They may still lag
-    /// behind the leader's, like the rest of the state.
-    pub(super) fn knows_users<M: Machine>(&self, base: &Base<M>) -> bool {
+    /// Whether this member may take calls: its apply version is served, and its users and roles are
+    /// fit to authorize them. Those may still lag behind the leader's, like the rest of the state.
+    pub(super) fn takes_calls<M: Machine>(&self, base: &Base<M>) -> bool {
         let removed = &base.state.system().roster().removed;
         let is_new = base.is_newcomer() && !removed.contains(&base.config.node);
-        !self.is_replaying() && !is_new && !self.is_catching_up(base)
+        // An empty member has nothing to reveal yet, and operators ask it why it has no leader.
+        let is_outdated = base.awaits_version() && base.state.applied() > 0;
+        !self.is_replaying() && !is_new && !is_outdated && !self.is_catching_up(base)
     }
 }

@@ -1,5 +1,5 @@
 //! Connects a replica with [the rules for space](crate::space): passes them its state, its settings
-//! and the members' disks, and chooses those of the apply version in force.
+//! and the members' disks.
 
 use conclave_proto::internal::{Marks, QueueDisk, command::Body};
 
@@ -37,9 +37,9 @@ pub(super) fn stamp<M: Machine>(
     base: &Base<M>,
     payloads: &Payloads,
 ) -> (u64, Option<QueueDisk>, Option<Marks>) {
+    let limits = limits(base, payloads);
     match base.apply_version() {
         version @ MARKS_SINCE.. => {
-            let limits = limits(base, payloads);
             let marks = Marks {
                 of_majority: limits
                     .majority_marks()
@@ -50,43 +50,25 @@ pub(super) fn stamp<M: Machine>(
         }
         SHARED_SPACE_SINCE => {
             let ceiling = v7::ceiling(&base.state.view(), settings(base, payloads));
-            (ceiling, payloads.queue_disk_v7(base), None)
+            (ceiling, limits.queue_disk(), None)
         }
         _ => (0, None, None),
     }
 }
 
 pub(super) fn report<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Report {
-    match base.apply_version() {
-        MARKS_SINCE.. => limits(base, payloads).report(),
-        _ => v7::report(
-            base.state.usage(),
-            settings(base, payloads),
-            payloads.queue_disk_v7(base),
-        ),
-    }
+    limits(base, payloads).report()
 }
 
-/// The effects of the use of space in this [`report`].
-pub(super) fn effects<M: Machine>(base: &Base<M>, payloads: &Payloads, report: &Report) -> Effects {
+/// The effects of the use of space.
+pub(super) fn effects<M: Machine>(base: &Base<M>, payloads: &Payloads) -> Effects {
     let limits = limits(base, payloads);
-    let mut current = limits.restrictions();
-    let (now, after_upgrade) = match base.apply_version() {
-        // A new cluster has yet to agree on a version.
-        0 => (Vec::new(), Vec::new()),
-        MARKS_SINCE.. => (current, Vec::new()),
-        _ => {
-            let now = v7::restrictions(report, base.state.system().is_out_of_space());
-            current.retain(|(stopped, _)| now.iter().all(|(before, _)| before < stopped));
-            (now, current)
-        }
-    };
+    let now = limits.restrictions();
     let compaction = base.early_compaction.as_ref();
     let compaction = compaction.filter(|it| base.now.boot_us < it.at_us + COMPACTION_SHOWN_US);
     Effects {
         discards_for: limits.discards_for(&now),
         now,
-        after_upgrade,
         compaction: compaction.cloned(),
     }
 }
@@ -110,8 +92,7 @@ impl<M: Machine> Replica<M> {
         let lacks_space = match flow {
             _ if planted!(CallAFullDiskAnOverload) => false,
             Flow::Queue(_) => {
-                let forecast = Forecast::for_rejected(&limits)
-                    .filter(|_| self.base.apply_version() >= SHARED_SPACE_SINCE);
+                let forecast = Forecast::for_rejected(&limits);
                 if self.trim_for(forecast, body) {
                     return None;
                 }
@@ -135,13 +116,9 @@ impl<M: Machine> Replica<M> {
         trimmed.map(|it| *command = it).is_some()
     }
 
-    /// `None` while the disks have room, or if members would store a job without its body.
+    /// `None` while the disks have room.
     pub(super) fn forecast(&self) -> Option<Forecast> {
-        match self.base.apply_version() {
-            MARKS_SINCE.. => Forecast::of(&limits(&self.base, &self.payloads)),
-            SHARED_SPACE_SINCE => Forecast::of_v7(self.space().payloads),
-            _ => None,
-        }
+        Forecast::of(&limits(&self.base, &self.payloads))
     }
 }
 

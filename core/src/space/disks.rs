@@ -133,8 +133,6 @@ pub(crate) struct Disks {
     pub(crate) members: Vec<Member>,
     /// The number of voters, with or without a report.
     pub(crate) voters: usize,
-    /// About the least free space among the voters that run release 0.1.4.
-    pub(crate) free_of_older: Option<u64>,
 }
 
 impl Disks {
@@ -188,9 +186,7 @@ impl Disks {
         };
         let for_log = |it: &Member| signed(it.volumes.data.slack_bytes);
         let for_packs = self.of_tightest(|it| signed(it.volumes.of_packs().slack_bytes));
-        let tightest = self
-            .of_tightest(for_log)
-            .min(self.free_of_older.map_or(i64::MAX, signed));
+        let tightest = self.of_tightest(for_log);
         let majority = self.of_majority(for_log);
         Rates {
             jobs: rate(tightest, tightest.min(for_packs)),
@@ -245,11 +241,7 @@ mod tests {
             },
         };
         let members = reported.iter().map(member).collect();
-        Disks {
-            members,
-            voters: 3,
-            free_of_older: None,
-        }
+        Disks { members, voters: 3 }
     }
 
     fn headroom(disks: &Disks) -> [i64; 3] {

@@ -39,15 +39,6 @@ impl Forecast {
         })
     }
 
-    /// Apply version 7 has another threshold, so this knows only whether a disk is full.
-    pub(crate) fn of_v7(limit: DiskRoom) -> Option<Self> {
-        limit.is_full().then_some(Self {
-            rejects_all: false,
-            limit,
-            payloads: None,
-        })
-    }
-
     /// For a command that the window has kept out of the log; `None` unless a disk is full.
     pub(crate) fn for_rejected(limits: &Limits<'_>) -> Option<Self> {
         let limit = limits.disk_room();

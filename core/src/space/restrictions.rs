@@ -42,7 +42,7 @@ pub enum Cause {
 /// The disks that stop something, and what would help besides more space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FullDisks {
-    /// Empty up to apply version 7.
+    /// The disks.
     pub disks: Vec<FullDisk>,
     /// The cluster's jobs and keys take more than they lack.
     pub deleting_helps: bool,
@@ -75,8 +75,6 @@ pub type Restriction = (Stopped, Cause);
 pub struct Effects {
     /// The most severe comes first.
     pub now: Vec<Restriction>,
-    /// The more severe ones that would follow from finishing an upgrade.
-    pub after_upgrade: Vec<Restriction>,
     /// The limit for which results, error texts and scheduled runs may be discarded, if any.
     pub discards_for: Option<Cause>,
     /// This member's latest, if that is recent.
@@ -84,7 +82,7 @@ pub struct Effects {
 }
 
 /// Keeps the limits that stop something, and puts the most severe first.
-pub(super) fn in_order<const N: usize>(all: [Option<Restriction>; N]) -> Vec<Restriction> {
+fn in_order<const N: usize>(all: [Option<Restriction>; N]) -> Vec<Restriction> {
     let mut all = Vec::from_iter(all.into_iter().flatten());
     all.sort_by_key(|(stopped, _)| std::cmp::Reverse(*stopped));
     all

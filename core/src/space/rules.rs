@@ -1,7 +1,7 @@
 //! Chooses the generation of rules by which an entry is applied.
 //!
-//! A member that replays an old log, or runs beside older members, must reject exactly what those
-//! releases rejected. The apply version in force does not say which rules those are: a leader may
+//! A member that replays an old log must reject exactly what its
+//! release rejected. The apply version in force does not say which rules those are: a leader may
 //! stamp an entry under version 7 that is applied just after the switch to 8. So the entry's stamp
 //! decides, once for all of its commands, and every question about space goes through [`Rules`].
 

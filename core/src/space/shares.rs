@@ -106,7 +106,7 @@ impl<'a> Shares<'a> {
     /// Whether locks stay within their mark if they add `bytes`. The space that is reserved for
     /// jobs does not count, so that locks go on even if a backlog has reserved too much.
     #[inline]
-    pub fn admits_locks(self, bytes: u64) -> bool {
+    pub(crate) fn admits_locks(self, bytes: u64) -> bool {
         let size = kept_bytes(self.state, self.marks.counts_history);
         size + bytes <= self.quota().saturating_add(locks_share(self.quota()))
     }

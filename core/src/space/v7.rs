@@ -7,12 +7,7 @@
 //! left. That stops the largest first, and always leaves room for a smaller one. Payloads share their
 //! own limit in the same way.
 
-use conclave_proto::internal::QueueDisk;
-
-use super::{
-    Cause, Consumer, DiskRoom, Footprint, FullDisks, Report, Restriction, Settings, Stopped,
-    kept_bytes, restrictions::in_order,
-};
+use super::{Consumer, DiskRoom, Footprint, Settings};
 use crate::{limits, machine::View};
 
 /// On a full disk, a pipeline goes on only while its next stage is smaller than this.
@@ -121,38 +116,4 @@ impl DiskRoom {
 pub(crate) fn ceiling(state: &View<'_>, settings: Settings) -> u64 {
     let history = u64::from(settings.counts_history) * state.keyspace.history_bytes();
     Space::ceiling(settings.quota, history)
-}
-
-/// The use of space, given the limit for payloads that a leader would stamp.
-pub(crate) fn report(
-    (state, footprint): (View<'_>, Footprint),
-    settings: Settings,
-    limit: Option<QueueDisk>,
-) -> Report {
-    let payloads = DiskRoom::new(limit.unwrap_or_default(), footprint.payload_bytes);
-    let space = Space::new(state, footprint, settings.quota, ceiling(&state, settings));
-    Report {
-        projected_bytes: kept_bytes(&state, false) + footprint.uncounted_bytes,
-        is_quota_short: space.is_short(),
-        is_disk_short: payloads.is_short(),
-        disks_reject_keys: false,
-        payloads,
-    }
-}
-
-/// What is rejected according to that report. The NOSPACE alarm stops even locks.
-pub(crate) fn restrictions(report: &Report, is_alarmed: bool) -> Vec<Restriction> {
-    let large_if = |is_short: bool| is_short.then_some(Stopped::LargeQueues);
-    let by_quota = large_if(report.is_quota_short).max(is_alarmed.then_some(Stopped::Locks));
-    let by_disk =
-        large_if(report.is_disk_short).max(report.payloads.is_full().then_some(Stopped::Jobs));
-    let disk = if report.payloads.is_bound_by_free_space() {
-        Cause::Disks(FullDisks {
-            deleting_helps: report.payloads.used_bytes() > 0,
-            ..FullDisks::default()
-        })
-    } else {
-        Cause::QueueDiskBytes
-    };
-    in_order([by_quota.zip(Some(Cause::Quota)), by_disk.zip(Some(disk))])
 }

@@ -6,7 +6,7 @@ use conclave_proto::internal::{
     DeleteRange, Txn, command::Body, guarded_write::Write, operation::Operation,
 };
 
-use super::{State, describe_range};
+use super::{State, recorded::describe_range};
 use crate::{
     apply_version::HISTORY_GAPS_SINCE,
     history::{Category, Event, Subject, event, top_directory},

@@ -139,7 +139,7 @@ fn auth_changed(change: &change_auth::Change) -> Event {
 }
 
 /// A range in wire format, as ASCII text that depends on no Unicode version.
-pub fn describe_range(key: &[u8], end: &[u8]) -> String {
+pub(crate) fn describe_range(key: &[u8], end: &[u8]) -> String {
     let (from, to) = (key.escape_ascii(), end.escape_ascii());
     match (key, end) {
         (_, []) => format!("the key {from}"),

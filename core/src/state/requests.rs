@@ -266,7 +266,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::apply_version::APPLY_VERSION;
+    use crate::apply_version::APPLY_VERSION_LATEST;
 
     fn word(acknowledged: u64, unfinished: &[u64]) -> Request {
         Request {
@@ -292,7 +292,7 @@ mod tests {
         };
         requests.set(1, Slot::Waiting(place.clone()));
         requests.set(2, completed(8));
-        requests.acknowledge(&word(3, &[]), APPLY_VERSION);
+        requests.acknowledge(&word(3, &[]), APPLY_VERSION_LATEST);
         assert_eq!(requests.status(1), RequestStatus::Waiting(&place));
         assert_eq!(requests.status(2), RequestStatus::Over);
         assert_eq!(requests.status(3), RequestStatus::Over);
@@ -302,12 +302,12 @@ mod tests {
     #[test]
     fn a_late_request_may_run_after_later_ones_were_acknowledged() {
         let mut requests = Requests::default();
-        requests.acknowledge(&word(9, &[2]), APPLY_VERSION);
+        requests.acknowledge(&word(9, &[2]), APPLY_VERSION_LATEST);
         assert_eq!(requests.status(2), RequestStatus::New);
         // An older acknowledgement that arrives late changes nothing.
-        requests.acknowledge(&word(5, &[2, 4]), APPLY_VERSION);
+        requests.acknowledge(&word(5, &[2, 4]), APPLY_VERSION_LATEST);
         assert_eq!(requests.status(4), RequestStatus::Over);
-        requests.acknowledge(&word(9, &[]), APPLY_VERSION);
+        requests.acknowledge(&word(9, &[]), APPLY_VERSION_LATEST);
         assert_eq!(requests.status(2), RequestStatus::Over);
         assert_eq!(requests.bytes(), 0);
     }
@@ -321,7 +321,7 @@ mod tests {
             requests.set(number, completed(number));
         }
         assert!(!requests.has_room_for(max + 1));
-        requests.acknowledge(&word(1, &[]), APPLY_VERSION);
+        requests.acknowledge(&word(1, &[]), APPLY_VERSION_LATEST);
         assert!(requests.has_room_for(max + 1));
     }
 
@@ -335,7 +335,7 @@ mod tests {
         };
         let word = word(max + 2, &[max + 1, max + 2]);
         let mut requests = full();
-        requests.acknowledge(&word, APPLY_VERSION);
+        requests.acknowledge(&word, APPLY_VERSION_LATEST);
         assert_eq!(requests.slots.len(), 2);
         // Before apply version 3, nothing is freed here.
         let mut requests = full();
@@ -390,7 +390,7 @@ mod tests {
                         if begun == 0 { continue; }
                         let number = which as u64 % begun + 1;
                         let word = &words[words.len() - 1 - ago.min(words.len() - 1)];
-                        requests.acknowledge(word, APPLY_VERSION);
+                        requests.acknowledge(word, APPLY_VERSION_LATEST);
                         match requests.status(number) {
                             RequestStatus::New => {
                                 prop_assert!(!ran.contains_key(&number), "{number} runs twice");

@@ -153,7 +153,7 @@ impl Sessions {
     }
 
     /// The live session that was opened with this secret.
-    pub fn opened_with(&self, secret: Secret) -> Option<SessionId> {
+    pub(crate) fn opened_with(&self, secret: Secret) -> Option<SessionId> {
         self.by_secret.get(&secret).copied()
     }
 

@@ -150,7 +150,7 @@ impl System {
     }
 
     /// A counter that changes whenever `members` may have changed.
-    pub fn publications(&self) -> u64 {
+    pub(crate) fn publications(&self) -> u64 {
         self.publications
     }
 
@@ -177,7 +177,7 @@ impl System {
     }
 
     /// Why the session opened with this secret ended, if it did and that is still on record.
-    pub fn end_reason_of(&self, secret: Secret) -> Option<EndReason> {
+    pub(crate) fn end_reason_of(&self, secret: Secret) -> Option<EndReason> {
         self.ended_by_secret.get(&secret).copied()
     }
 

@@ -23,7 +23,7 @@ use prost::Message as _;
 const TERM: u64 = 1;
 
 #[derive(Debug, PartialEq)]
-struct Notes<const VERSION_MAX: u32 = { conclave_core::apply_version::APPLY_VERSION }>;
+struct Notes<const VERSION_MAX: u32 = { conclave_core::apply_version::APPLY_VERSION_LATEST }>;
 
 impl<const VERSION_MAX: u32> Machine for Notes<VERSION_MAX> {
     /// A session's request. Even request IDs acknowledge all earlier ones.
@@ -60,10 +60,6 @@ impl<const VERSION_MAX: u32> Machine for Notes<VERSION_MAX> {
 
     fn permits_query(&self, _: &Permit<'_>, _: View<'_>, _: &Self::Query) -> Result<(), Denied> {
         Ok(())
-    }
-
-    fn known_since(_: &Self::Command) -> u32 {
-        1
     }
 
     fn request((session, request): &Self::Command) -> Option<(SessionId, &Request)> {

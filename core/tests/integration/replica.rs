@@ -32,7 +32,7 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use conclave_core::{
     allowance::Allowance,
-    apply_version::APPLY_VERSION,
+    apply_version::{APPLY_VERSION_LATEST, APPLY_VERSION_SERVED_MIN},
     auth::{Caller, Denied, Permit},
     checkpoint::{Part, SimCheckpoints, Writer},
     disk::SimDisk,
@@ -61,6 +61,14 @@ use conclave_proto::internal::{
 use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, MessageType};
+
+/// The apply version of a future release.
+const NEXT_VERSION: u32 = APPLY_VERSION_LATEST + 1;
+
+thread_local! {
+    /// The highest apply version of this test's members.
+    static VERSION_MAX: Cell<u32> = const { Cell::new(APPLY_VERSION_LATEST) };
+}
 
 /// Appends letters to the key `register`. `?` waits until `.` is appended; all such requests share
 /// one waiter ID. `~` sets a timer that is never due, and `^` one that always is. Member 3
@@ -109,9 +117,17 @@ impl Machine for Register {
         Ok(())
     }
 
-    /// Only the newest version knows `*`.
+    fn apply_version_max() -> u32 {
+        VERSION_MAX.get()
+    }
+
+    /// Only the next version knows `*`.
     fn known_since((letter, _): &Self::Command) -> u32 {
-        if letter == "*" { APPLY_VERSION } else { 1 }
+        if letter == "*" {
+            NEXT_VERSION
+        } else {
+            APPLY_VERSION_SERVED_MIN
+        }
     }
 
     fn request((_, of): &Self::Command) -> Option<(SessionId, &Request)> {

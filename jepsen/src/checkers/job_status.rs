@@ -19,8 +19,6 @@ const SNOOZES: &str = "job_snoozes";
 /// After a timeout, a job waits for one to two times its backoff, but no longer than the maximum.
 const WAITS: &str = "timeout_waits";
 
-/// The apply version that adds progress and the counts of snoozes, and lengthens the waits.
-pub(crate) const VERSION: u32 = 10;
 /// The queue's settings. It has no jitter, and so many attempts that only a report makes a job dead.
 pub(crate) const ATTEMPT_TIMEOUT_MS: u64 = 700;
 /// With these, the first wait can double, the second can reach the maximum, and the third does.
@@ -30,7 +28,6 @@ pub(crate) const BACKOFF_MS_MAX: u64 = 300;
 /// What a command or the end of a session did to the queue.
 #[derive(Clone, Debug)]
 pub(crate) enum Fact {
-    Upgraded(u32),
     /// A new job, or a replacement if that number exists.
     Put(u64),
     Claimed {
@@ -86,7 +83,6 @@ pub(crate) enum Response {
 /// What a take or a read shows of a job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Shown {
-    /// `None` before [`VERSION`].
     pub(crate) progress: Option<String>,
     pub(crate) snoozes: u32,
     /// The log time after which it is retried.
@@ -99,13 +95,10 @@ pub(crate) struct Coverage {
     pub(crate) stale_values: u64,
     pub(crate) values_for_old_bodies: u64,
     pub(crate) longer_waits: u64,
-    /// Upgrades while the queue had jobs.
-    pub(crate) upgrades: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct JobStatus {
-    version: u32,
     now_ms: u64,
     /// The unfinished and dead jobs, by number.
     jobs: BTreeMap<u64, Job>,
@@ -166,7 +159,6 @@ impl JobStatus {
     /// Begins an entry, whose timers fire before its commands. Returns whether an attempt timed out.
     pub(crate) fn advance(&mut self, now_ms: u64) -> bool {
         self.now_ms = now_ms;
-        let factor = if self.version >= VERSION { 2 } else { 1 };
         let mut has_timed_out = false;
         for job in self.jobs.values_mut() {
             let Some(attempt) = job.attempt.filter(|it| it.until_ms < now_ms) else {
@@ -176,7 +168,7 @@ impl JobStatus {
             if !job.end_attempt() {
                 let doubled_ms = BACKOFF_MS << (attempt.number - 1).min(10);
                 let capped = |ms: u64| ms.min(BACKOFF_MS_MAX);
-                job.waits_ms = Some((capped(doubled_ms), capped(factor * doubled_ms)));
+                job.waits_ms = Some((capped(doubled_ms), capped(2 * doubled_ms)));
             }
         }
         has_timed_out
@@ -185,11 +177,6 @@ impl JobStatus {
     /// Follows the entry's next fact.
     pub(crate) fn fact(&mut self, fact: Fact) -> Verdict {
         match fact {
-            Fact::Upgraded(version) => {
-                let is_new = self.version < VERSION && version >= VERSION;
-                self.coverage.upgrades += u64::from(is_new && !self.jobs.is_empty());
-                self.version = self.version.max(version);
-            }
             Fact::Put(number) => self.jobs.entry(number).or_default().replace(),
             Fact::Claimed {
                 claim,
@@ -315,7 +302,7 @@ impl JobStatus {
 
     fn end(&mut self, number: u64, end: End) {
         let job = self.jobs.entry(number).or_default();
-        if end == End::Snoozed && self.version >= VERSION {
+        if end == End::Snoozed {
             job.snoozes += 1;
             self.snoozed += 1;
         }
@@ -330,7 +317,7 @@ impl JobStatus {
 
     fn compare_job(&self, number: u64, shown: &Shown) -> Verdict {
         let job = &self.jobs[&number];
-        let expected = (self.version >= VERSION).then_some(job.progress.as_str());
+        let expected = Some(job.progress.as_str());
         let found = shown.progress.as_deref();
         if found != expected {
             let (found, expected) = (found.map(str::trim_end), expected.map(str::trim_end));

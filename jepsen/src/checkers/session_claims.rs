@@ -26,8 +26,8 @@ pub(crate) struct SessionClaims {
 }
 
 impl SessionClaims {
-    /// The rule applies from apply version 8 on, which is in force if `are_in_force`.
-    pub(crate) fn entry(&mut self, mut facts: ClaimFacts, are_in_force: bool) -> Verdict {
+    /// Follows one entry.
+    pub(crate) fn entry(&mut self, mut facts: ClaimFacts) -> Verdict {
         self.live.extend(facts.begun);
         let has_ended = |claim: &Claim, _: &mut _| {
             facts
@@ -39,7 +39,7 @@ impl SessionClaims {
             let is_known = facts.announced.remove(&(claim, session))
                 || facts.reported.contains(&(claim, session))
                 || facts.ended_sessions.contains(&session);
-            if !is_known && are_in_force {
+            if !is_known {
                 let what = format!("session {session:x} does not hear that {claim:?} has ended");
                 return broken(CLAIM_EVENTS, what);
             }
@@ -66,7 +66,7 @@ mod tests {
         let (mut checker, mut facts) = (SessionClaims::default(), ClaimFacts::default());
         facts.begun.push((CLAIM, 5));
         change(&mut facts);
-        checker.entry(facts, true).map_err(|it| it.checker)
+        checker.entry(facts).map_err(|it| it.checker)
     }
 
     #[test]

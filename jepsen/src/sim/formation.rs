@@ -135,9 +135,6 @@ impl Site {
             } else if !self.machines[machine].is_paused {
                 self.step(machine)?;
             }
-            if self.record.is_misconfigured {
-                return Ok(());
-            }
         }
         self.check_recovery()
     }

@@ -64,11 +64,9 @@ pub(crate) enum Workload {
     /// Whole fleets of instances and workers fail or die together, and some jobs crash their workers.
     /// It runs alone.
     Penalties,
-    /// Jobs with progress, snoozes and timeouts, and searches of finished ones. Some seeds upgrade from
-    /// the apply version before those.
+    /// Jobs with progress, snoozes and timeouts, and searches of finished ones.
     Status,
-    /// Groups with rates, pauses and limits of their own, whose workers wait in several queues. Some
-    /// seeds upgrade from the apply version before those.
+    /// Groups with rates, pauses and limits of their own, whose workers wait in several queues.
     Tenants,
     /// Workers that take from several queues, and crash.
     Suspects,

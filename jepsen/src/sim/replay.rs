@@ -21,7 +21,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::APPLY_VERSION_FIRST,
+    apply_version::APPLY_VERSION_SERVED_MIN,
     ids::{Index, Revision, SessionId},
     keyspace::{Event, Keyspace},
     limits,
@@ -194,7 +194,7 @@ impl Replay {
     }
 
     pub(crate) fn is_upgraded(&self) -> bool {
-        self.state.system().apply_version() > APPLY_VERSION_FIRST
+        self.state.system().apply_version() > APPLY_VERSION_SERVED_MIN
     }
 
     pub(crate) fn status_coverage(&self) -> job_status::Coverage {

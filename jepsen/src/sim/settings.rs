@@ -8,10 +8,7 @@ use super::{
     workloads::{flood, saturation},
 };
 use crate::{
-    checkers::{
-        job_status,
-        liveness::{DRAIN_US, RECOVERY_US},
-    },
+    checkers::liveness::{DRAIN_US, RECOVERY_US},
     rng::Rng,
 };
 
@@ -100,10 +97,8 @@ pub(crate) struct Settings {
     pub(crate) quota_bytes: u64,
     /// The maximum bytes of events queued for one watch stream.
     pub(crate) watch_queue_bytes: u64,
-    /// Members stay at the apply version of the first release.
+    /// Members stay at the lowest apply version that is served.
     pub(crate) hold_upgrade: bool,
-    /// Or at this one, to which a client raises the cluster.
-    pub(crate) held_version: Option<u32>,
     /// Members that start from this time on no longer do, so the last restart upgrades the cluster.
     upgrade_us: Option<u64>,
     /// Authentication is enabled at times.
@@ -226,15 +221,6 @@ impl Settings {
                 ..settings
             };
         }
-        let needs_version_10 = mix.has(Workload::Status) || mix.has(Workload::Tenants);
-        if needs_version_10 && !mix.has(Workload::Isolation) && seed % 3 == 1 {
-            return Self {
-                hold_upgrade: true,
-                held_version: Some(job_status::VERSION - 1),
-                upgrade_us: Some(settings.heal_us / 8),
-                ..settings
-            };
-        }
         if !mix.has(Workload::Isolation) {
             return settings;
         }
@@ -277,7 +263,6 @@ impl Settings {
             },
             watch_queue_bytes: *pick(rng, &[1 << 10, 4 << 10, limits::WATCH_QUEUE_BYTES_MAX]),
             hold_upgrade: rng.chance(150_000),
-            held_version: None,
             upgrade_us: (mix.has(Workload::Succession)
                 || mix.has(Workload::Slots)
                 || mix.has(Workload::Backlog))

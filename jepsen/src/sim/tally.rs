@@ -228,7 +228,6 @@ counted! {
         ProgressOfOldBody = "progress_of_old_body",
         TimeoutWaitLengthened = "timeout_wait_lengthened",
         KeptJobFound = "kept_job_found",
-        UpgradedToProgress = "upgraded_to_progress",
         GroupLimited = "group_limited",
         GroupSnoozed = "group_snoozed",
         TakenFromSeveral = "taken_from_several_queues",
@@ -320,7 +319,6 @@ impl Tally {
             (Operation::ProgressStale, coverage.stale_values),
             (Operation::ProgressOfOldBody, coverage.values_for_old_bodies),
             (Operation::TimeoutWaitLengthened, coverage.longer_waits),
-            (Operation::UpgradedToProgress, coverage.upgrades),
         ];
         for (operation, count) in counts {
             self.operations[operation as usize] += count;
@@ -394,7 +392,6 @@ impl Tally {
             Operation::ProgressStale,
             Operation::ProgressOfOldBody,
             Operation::TimeoutWaitLengthened,
-            Operation::UpgradedToProgress,
         ];
         let completed = Operation::ALL
             .iter()

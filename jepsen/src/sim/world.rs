@@ -530,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_resume_time_out_and_are_found_across_an_upgrade_and_at_the_quota() {
+    fn jobs_resume_time_out_and_are_found_at_the_quota() {
         let mix = Mix::from_iter([Workload::Status, Workload::Alarms]);
         let operations = vec![
             "job_resumed",
@@ -539,7 +539,6 @@ mod tests {
             "progress_of_old_body",
             "timeout_wait_lengthened",
             "kept_job_found",
-            "upgraded_to_progress",
         ];
         assert_all_occur(mix, 20, operations);
     }

@@ -129,14 +129,14 @@ pub(crate) fn campaign(
             ));
         }
         let token = record.create_revision;
-        return Err(Rejection::AlreadyContending { token }.into());
+        return Err(Rejection::AlreadyContending { token });
     }
     let waits = has_others(contenders, &lock, &key);
     if wait_ms == Some(0) && waits {
-        return Err(Rejection::Held.into());
+        return Err(Rejection::Held);
     }
     if !plain && contenders.contends_for(id) >= limits::SESSION_LOCKS_MAX {
-        return Err(Rejection::TooManyLocks.into());
+        return Err(Rejection::TooManyLocks);
     }
     let now = context.now();
     let mut campaign = Campaign {

@@ -3,7 +3,7 @@
 //! A host with a broken disk gets a slot, fails, and then has the fewest slots, so it would get the
 //! same one again. But one failure proves little: after an outage of the cluster, the sessions of
 //! all instances expire, and none of them is at fault. So only repeated failures earn a *penalty*,
-//! a period in which the instance is the last choice. Users, the schemas and the released names
+//! a period in which the instance is the last choice. Users, the schemas and some types
 //! call a penalty "the bench".
 //!
 //! For an instance whose sessions have a TTL of 10 s:

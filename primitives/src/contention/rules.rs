@@ -268,10 +268,10 @@ pub(crate) fn settle(
             if let (Some(session), Some(reason)) = (gone.session, loss(&cause)) {
                 let grant = grant(&gone.ticket, shift.campaigns_over.contains(key));
                 let lost = Event::GrantLost { grant, reason };
-                settled.events.push((session, lost.into()));
+                settled.events.push((session, lost));
             }
         } else if !shift.removed_campaign(key).is_some_and(has_moved) {
-            let ended = Err(wait_ended(&cause).into());
+            let ended = Err(wait_ended(&cause));
             settled.resolved.push((gone.ticket.waiter.clone(), ended));
         }
     }
@@ -294,9 +294,7 @@ fn settle_succession(changes: SuccessionChanges, cause: &Cause<'_, Note>, settle
     for removed in changes.removed.into_values() {
         if has_moved(&removed.campaign) && !removed.held {
             let place = wait_of(removed.ticket, &removed.campaign);
-            settled
-                .resolved
-                .push((place, Err(wait_ended(cause).into())));
+            settled.resolved.push((place, Err(wait_ended(cause))));
         }
     }
     for announced in changes.announcements {
@@ -461,9 +459,9 @@ pub(crate) fn live(record: Option<&Record>) -> &Record {
     record.expect("the index refers only to live keys")
 }
 
-pub(crate) fn done(reply: impl Into<Reply>, note: Note) -> Executed {
+pub(crate) fn done(reply: Reply, note: Note) -> Executed {
     Executed {
-        outcome: Outcome::Done(reply.into()),
+        outcome: Outcome::Done(reply),
         note,
     }
 }

@@ -135,7 +135,7 @@ pub(super) fn join(
     context.session(session).map_err(Rejection::SessionEnded)?;
     if let Some(record) = context.records.get(&key) {
         let token = record.create_revision;
-        return Err(Rejection::AlreadyContending { token }.into());
+        return Err(Rejection::AlreadyContending { token });
     }
     let pool = contenders.slots.pool(command.name.as_bytes());
     if let Some(other) = pool.filter(|it| it.count != command.count) {

@@ -110,7 +110,7 @@ pub(super) fn transfer(
     let leader = contenders.front(&name);
     let leader = leader.filter(|it| value_of(view, it).is_some());
     if command.token != 0 && leader.is_none_or(|it| it.waiter.revision != command.token) {
-        return Err(not_holder(context, &name, command.token).into());
+        return Err(not_holder(context, &name, command.token));
     }
     let leader = leader.ok_or(Obstacle::NoLeader)?;
     let version = view.system.apply_version();

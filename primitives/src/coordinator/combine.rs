@@ -185,10 +185,6 @@ macro_rules! combine {
             type Query = Query;
             type QueryResult = QueryResult;
 
-            fn apply_version_max() -> u32 {
-                APPLY_VERSION_LATEST
-            }
-
             fn extra_work<'a>(&self, records: impl Iterator<Item = &'a Record>) -> usize {
                 self.queues.extra_work(records)
             }
@@ -220,7 +216,7 @@ macro_rules! combine {
             }
 
             fn known_since(command: &Guarded) -> u32 {
-                command.known_since()
+                command.command.known_since()
             }
 
             fn permits(

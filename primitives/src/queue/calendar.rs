@@ -1,9 +1,6 @@
 //! Computes a schedule's next run times, outside of apply. The leader's server logs them.
 
-use conclave_core::apply_version::{HISTORY_GAPS_SINCE, QUEUE_POLICIES_SINCE};
 use conclave_proto::internal::{Horizon, JobSchedule, QueueDates};
-
-use super::index::RUN_TIMES_MIN;
 
 /// How many run times are added at once, so that a schedule rarely needs a log entry for them.
 /// Together with the `RUN_TIMES_MIN` that remain, they must fit in `RUN_TIMES_MAX`.
@@ -43,10 +40,8 @@ pub fn more_dates(
     schedule: &JobSchedule,
     calendar: &dyn Calendar,
     wall_ms: u64,
-    apply_version: u32,
 ) -> Option<QueueDates> {
-    let has_horizons = apply_version >= QUEUE_POLICIES_SINCE;
-    if wall_ms < PLAUSIBLE_MS || !has_horizons && schedule.dates.len() >= RUN_TIMES_MIN {
+    if wall_ms < PLAUSIBLE_MS {
         return None;
     }
     let known_ms = known_ms(schedule, wall_ms);
@@ -56,17 +51,14 @@ pub fn more_dates(
         None
     };
     let missed = missed.filter(|missed| *missed > known_ms);
-    let skipped = missed
-        .filter(|_| apply_version >= HISTORY_GAPS_SINCE)
-        .and_then(|last| calendar.after(known_ms, 1).pop().filter(|it| *it < last));
+    let skipped = missed.and_then(|last| calendar.after(known_ms, 1).pop().filter(|it| *it < last));
     let coming = calendar.after(missed.unwrap_or(known_ms), RUN_TIMES_ADDED);
     let horizon = match coming.len() {
-        _ if !has_horizons => Horizon::Unknown,
         RUN_TIMES_ADDED => Horizon::More,
         _ => Horizon::End,
     };
     let dates: Vec<u64> = missed.into_iter().chain(coming).collect();
-    (has_horizons || !dates.is_empty()).then(|| QueueDates {
+    Some(QueueDates {
         name,
         known_ms: schedule.known_ms,
         dates,

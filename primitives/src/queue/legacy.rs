@@ -55,7 +55,7 @@ pub(super) fn declared_v4(schedule: JobSchedule, wall_ms: u64) -> JobSchedule {
     }
 }
 
-/// No job is marked as a suspect, but workers of 0.1.4 protect themselves by this guess.
+/// No job is marked as a suspect, so this is a guess.
 pub(super) fn is_suspect_v7(job: &Job, state: &JobState) -> bool {
     let is_at_risk = job.last_attempt || state.attempts >= 3;
     is_at_risk && state.attempts > 1 && state.error == WORKER_LOST

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::APPLY_VERSION,
+    apply_version::APPLY_VERSION_LATEST,
     ids::SessionId,
     machine::{Machine as _, Outcome, WaiterId},
     replica::AnswerBody,
@@ -65,7 +65,7 @@ type Resolved = Vec<(WaiterId, Result<Opened, Rejection>)>;
 impl World {
     fn new() -> Self {
         let mut world = Self {
-            driver: Driver::at_version(APPLY_VERSION),
+            driver: Driver::at_version(APPLY_VERSION_LATEST),
             sessions: Vec::new(),
             arrivals: Vec::new(),
             number: 0,

@@ -1,12 +1,12 @@
 //! Tests of the rates, pauses and limits of groups. The model in `ordering` covers who gets which job.
 
 use conclave_core::{
-    apply_version::GROUP_LIMITS_SINCE,
+    apply_version::APPLY_VERSION_SERVED_MIN,
     limits,
     machine::{Machine as _, Outcome},
 };
 use conclave_primitives::{
-    Coordinator, coordinator,
+    coordinator,
     queue::{GroupPage, GroupQuery, Rejection, Reply, Shortage, Status},
 };
 use conclave_proto::internal::{
@@ -20,7 +20,7 @@ const DAY_MS: u64 = 86_400_000;
 const SMALL_QUOTA: u64 = 256 << 10;
 
 fn driver() -> Driver {
-    let mut driver = Driver::at_version(GROUP_LIMITS_SINCE);
+    let mut driver = Driver::at_version(APPLY_VERSION_SERVED_MIN);
     driver.pass(1);
     driver
 }
@@ -304,13 +304,4 @@ fn a_step_of_the_list_returns_the_largest_groups_that_it_has_examined() {
     query.after = first.next.unwrap();
     let second = driver.group_page(query);
     assert_eq!((&*names(&second)[0], &second.next), ("4999", &None));
-}
-
-#[test]
-fn the_commands_for_groups_wait_for_the_upgrade() {
-    let snooze = snooze(JobClaim::default(), 1);
-    for command in [set_rate(one_per(1)), pause("a", false), snooze] {
-        let command = coordinator::Command::from(of_queue(command));
-        assert_eq!(Coordinator::known_since(&command.into()), 10);
-    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use conclave_core::{apply_version::JOB_STATUS_SINCE, machine::Machine as _, space::Space};
 use conclave_primitives::{
-    Coordinator, coordinator,
+    coordinator,
     queue::{Found, Reply, Search, SearchStep, Status},
 };
 use conclave_proto::internal::{
@@ -76,10 +76,11 @@ fn take(queue: &str) -> Command {
 }
 
 fn finished(queue: &str) -> Search {
-    let mut search = Search::default();
-    search.queue = queue.to_owned();
-    search.finished = true;
-    search
+    Search {
+        queue: queue.to_owned(),
+        finished: true,
+        ..Search::default()
+    }
 }
 
 impl Driver {
@@ -428,32 +429,6 @@ fn version_9_has_no_progress_and_its_jobs_get_an_estimated_time() {
         (job.enqueued_ms, job.finished_ms),
         (EPOCH_MS, EPOCH_MS + 13)
     );
-}
-
-/// A member of an older release stops at a command with a field that it does not know.
-#[test]
-fn each_new_field_of_a_command_needs_version_10() {
-    let snooze = JobSnooze {
-        is_undelivered: true,
-        ..JobSnooze::default()
-    };
-    for command in [
-        Command::Finish(saving(JobClaim::default(), "1")),
-        Command::Finish(QueueFinish {
-            snoozes: vec![snooze],
-            ..QueueFinish::default()
-        }),
-        Command::Reschedule(QueueReschedule {
-            clear_progress: true,
-            ..QueueReschedule::default()
-        }),
-    ] {
-        let command = QueueCommand {
-            command: Some(command),
-            ..QueueCommand::default()
-        };
-        assert_eq!(Coordinator::known_since(&command.into()), JOB_STATUS_SINCE);
-    }
 }
 
 #[test]

@@ -3,14 +3,11 @@
 mod model;
 mod operations;
 
-use conclave_core::{limits, machine::Machine as _};
-use conclave_primitives::{
-    coordinator,
-    queue::{Conflict, Rejection, Reply, Shortage, Status, Taken},
-};
+use conclave_core::limits;
+use conclave_primitives::queue::{Conflict, Rejection, Reply, Shortage, Status, Taken};
 use conclave_proto::internal::{
-    JobClaim, JobNack, JobSchedule, NewJob, Queue, QueueCommand, QueueConfigure, QueueFinish,
-    QueueOrdering, QueuePurge, QueuePut, QueueSchedule, QueueTake, queue_command::Command,
+    JobClaim, JobNack, JobSchedule, NewJob, Queue, QueueConfigure, QueueFinish, QueueOrdering,
+    QueuePurge, QueuePut, QueueSchedule, QueueTake, queue_command::Command,
 };
 
 use crate::harness::Driver;
@@ -430,22 +427,4 @@ fn a_replacement_brings_its_delay_and_takes_over_a_retained_key() {
     let third = take(&mut driver, 1).remove(0);
     assert_eq!((third.number, third.job.unwrap().body), (2, "three".into()));
     assert_eq!(driver.job(1), None);
-}
-
-#[test]
-fn ordering_waits_for_the_upgrade() {
-    let limited = NewJob {
-        attempts_max: 1,
-        ..job()
-    };
-    let jobs = [staged("a", &[]), staged("", &["a"]), replacing(""), limited];
-    let commands = jobs.map(|job| put([job])).into_iter();
-    for command in commands.chain([configure(ordered(false, 0, true))]) {
-        let command = coordinator::Command::from(QueueCommand {
-            command: Some(command),
-            ..QueueCommand::default()
-        });
-
-        assert_eq!(coordinator::Coordinator::known_since(&command.into()), 6);
-    }
 }

@@ -1,6 +1,6 @@
 //! Tests of jobs whose bodies are stored apart, and of how queues share the disk in apply version 7.
 
-use conclave_core::{apply_version::PAYLOADS_SINCE, payloads::Payload};
+use conclave_core::{apply_version::SHARED_SPACE_SINCE, payloads::Payload};
 use conclave_primitives::queue::{Rejection, Reply, Shortage, payload};
 use conclave_proto::internal::{
     JobHeader, NewJob, Queue, QueueConfigure, QueueDisk, QueueFinish, QueuePut, QueueTake,
@@ -12,7 +12,7 @@ use crate::{harness::Driver, space::job};
 const LIMIT: u64 = 4 << 20;
 
 fn driver(bound: Bound) -> Driver {
-    let mut driver = Driver::at_version(PAYLOADS_SINCE);
+    let mut driver = Driver::at_version(SHARED_SPACE_SINCE);
     driver.quota_bytes = 256 << 10;
     driver.queue_disk = Some(QueueDisk {
         limit_bytes: LIMIT,

@@ -942,7 +942,7 @@ fn numbers(result: Result<coordinator::Reply, coordinator::Rejection>) -> QueueR
         Ok(coordinator::Reply::Queue(Reply::Taken(taken))) => {
             Ok(taken.iter().map(|taken| taken.number).collect())
         }
-        Err(coordinator::Rejection::Queue(why)) => Err(why.into()),
+        Err(coordinator::Rejection::Queue(why)) => Err(why),
         other => panic!("no answer of a queue: {other:?}"),
     }
 }

@@ -54,7 +54,6 @@ impl World {
     /// Advances time in one step, then supplies due times for a few rounds.
     fn pass(&mut self, ms: u64) {
         self.0.pass(ms);
-        let version = self.0.state.system().apply_version();
         for _ in 0..3 {
             for query in [
                 Query::SchedulesAhead,
@@ -64,9 +63,7 @@ impl World {
             ] {
                 let (schedules, date_ms) = self.schedules(query);
                 for (name, it) in schedules {
-                    if let Some(dates) =
-                        more_dates(name, &it, &Interval(MINUTE_MS), date_ms, version)
-                    {
+                    if let Some(dates) = more_dates(name, &it, &Interval(MINUTE_MS), date_ms) {
                         self.0.queue(Command::Dates(dates)).unwrap();
                     }
                 }

@@ -707,7 +707,7 @@ impl Script {
             }
             Ok(coordinator::Reply::Queue(reply)) => queue::result(&reply),
             Err(coordinator::Rejection::Queue(why)) => {
-                format!("refused: {}", queue::describe_rejection(&why.into()))
+                format!("refused: {}", queue::describe_rejection(&why))
             }
             Ok(coordinator::Reply::Sequence(reply)) => sequence::result(&reply),
             Err(coordinator::Rejection::Sequence(why)) => {

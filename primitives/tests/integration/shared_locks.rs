@@ -6,7 +6,7 @@ mod model;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::APPLY_VERSION,
+    apply_version::APPLY_VERSION_LATEST,
     ids::SessionId,
     limits::REQUEST_NUMBER_MAX,
     machine::{Outcome, WaiterId},
@@ -105,7 +105,7 @@ struct World {
 impl World {
     fn new() -> Self {
         let mut world = Self {
-            driver: Driver::at_version(APPLY_VERSION),
+            driver: Driver::at_version(APPLY_VERSION_LATEST),
             model: Model::default(),
             before: Model::default(),
             sessions: Vec::new(),

@@ -381,7 +381,7 @@ fn waits_for_jobs_cannot_fill_the_quota() {
     });
     driver.run_all(vec![coordinator::command(of_queue(take.clone())); 4_000]);
     assert!(driver.state.bytes() < driver.quota_bytes * 7 / 8);
-    assert_eq!(driver.try_queue(take), Err(Rejection::TooManyWaits.into()));
+    assert_eq!(driver.try_queue(take), Err(Rejection::TooManyWaits));
 }
 
 #[test]

@@ -11,7 +11,6 @@ use conclave_core::{
     machine::{Machine as _, Outcome},
 };
 use conclave_primitives::{
-    Coordinator,
     contention::{Command, Detailed, Query, QueryResult, Reply},
     coordinator,
     name::contender_key,
@@ -112,14 +111,6 @@ fn listing() -> Query {
         after: String::new(),
         limit: 0,
     }
-}
-
-#[test]
-fn only_new_features_need_apply_version_7() {
-    let since = |command: Command| Coordinator::known_since(&command.into());
-    let with_priority = |it| Command::ElectCampaign(campaign(SessionId(1), "", it));
-    assert_eq!([0, 1].map(|it| since(with_priority(it))), [1, 7]);
-    assert_eq!(since(Command::ElectTransfer(ElectTransfer::default())), 7);
 }
 
 #[test]

@@ -1,9 +1,9 @@
 //! Holds calls while this member is starting.
 //!
 //! Every call passes here before its caller is identified, so no service ever sees the users of a
-//! member that still replays its log or catches up with the leader. Nor does a new cluster
-//! acknowledge anything before a majority of its list votes, or a sole voter before it has looked
-//! for rivals.
+//! member that still replays its log or catches up with the leader, or an apply version that is too
+//! old to be served. Nor does a new cluster acknowledge anything before a majority of its list
+//! votes, or a sole voter before it has looked for rivals.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
 
 /// Whether the member serves clients.
 pub(super) fn is_over(context: &ServiceContext) -> bool {
-    context.handle.knows_users() && context.peers.voters_needed() == 0
+    context.handle.takes_calls() && context.peers.voters_needed() == 0
 }
 
 /// Waits until the member serves clients. Fails with a retryable error if that takes too long.

@@ -7,10 +7,7 @@
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
 use aws_lc_rs::hmac;
-use conclave_core::{
-    apply_version::TOKEN_ISSUE_TIME_SINCE,
-    auth::{Auth, Caller, Login},
-};
+use conclave_core::auth::{Auth, Caller, Login};
 
 use crate::{
     auth::{
@@ -25,8 +22,8 @@ use crate::{
     wall_clock::now_ms,
 };
 
-/// Prefixes the revision in a token issued for a non-empty password. Earlier releases, which also
-/// issued tokens for empty passwords, read it as a leading zero.
+/// Prefixes the revision in a token issued for a non-empty password. A token without it may be for a
+/// stored empty password, and can outlive an upgrade.
 const NOT_EMPTY: char = '0';
 
 /// Everything with which a member identifies its callers.
@@ -60,23 +57,17 @@ impl Logins {
     }
 
     /// Issues a token for a user who has just logged in.
-    pub(crate) fn token(&self, auth: &Auth, user: &str, apply_version: u32) -> String {
-        let issued_ms = (apply_version >= TOKEN_ISSUE_TIME_SINCE).then(now_ms);
+    pub(crate) fn token(&self, auth: &Auth, user: &str) -> String {
         let jwt = self.jwt.as_ref();
         let token_of = |jwt: &Jwt| jwt.token(user, auth.revision());
         jwt.and_then(token_of)
-            .unwrap_or_else(|| token(auth, user, issued_ms))
+            .unwrap_or_else(|| token(auth, user, now_ms()))
     }
 
     /// Verifies a token. Accepts all kinds, so that members can be reconfigured one at a time.
     ///
     /// While authentication is enabled, a token with an unknown key waits for its issuer's keys.
-    pub(crate) async fn login(
-        &self,
-        auth: &Auth,
-        token: &str,
-        apply_version: u32,
-    ) -> Result<Identity, Rejection> {
+    pub(crate) async fn login(&self, auth: &Auth, token: &str) -> Result<Identity, Rejection> {
         // The key is empty until a restore completes, and anyone could sign with that.
         let Some((login, issued_ms)) = login(auth, token).filter(|_| !auth.key().is_empty()) else {
             return self.login_with_jwt(auth, token).await;
@@ -88,10 +79,10 @@ impl Logins {
             let why = "the user has an empty password; set one with `user passwd`";
             return Err(Rejection::Unknown(why.to_owned()));
         }
-        let is_in_use = self.ttl.as_ref().is_none_or(|ttl| match issued_ms {
-            Some(issued_ms) => ttl.renew(&login.user, issued_ms, now_ms()),
-            None => apply_version < TOKEN_ISSUE_TIME_SINCE,
-        });
+        let is_in_use = self
+            .ttl
+            .as_ref()
+            .is_none_or(|ttl| issued_ms.is_some_and(|ms| ttl.renew(&login.user, ms, now_ms())));
         if !is_in_use {
             let why = "the token was not used within --auth-token-ttl";
             return Err(Rejection::Invalid(why.to_owned()));
@@ -145,10 +136,10 @@ fn is_marked(token: &str) -> bool {
         .is_some_and(|(_, rest)| rest.starts_with(NOT_EMPTY))
 }
 
-fn token(auth: &Auth, user: &str, issued_ms: Option<u64>) -> String {
+fn token(auth: &Auth, user: &str, issued_ms: u64) -> String {
     let mut token = hex(user.as_bytes());
-    write!(token, ".{NOT_EMPTY}{}", auth.revision()).expect("writing to a String cannot fail");
-    token.extend(issued_ms.map(|ms| format!(".{ms}")));
+    write!(token, ".{NOT_EMPTY}{}.{issued_ms}", auth.revision())
+        .expect("writing to a String cannot fail");
     let signature = hmac::sign(&hmac_key(auth.key()), token.as_bytes());
     format!("{token}.{}", hex(signature.as_ref()))
 }
@@ -231,22 +222,17 @@ mod tests {
             format!("{signed}.e001c93ad6ecf13234ba92094150cc79edf01fb0b3579a248d251c2bb9cb3647");
         assert!(
             logins
-                .login(&with_root_password("pw"), &token, 4)
+                .login(&with_root_password("pw"), &token)
                 .await
                 .is_ok()
         );
-        assert!(
-            logins
-                .login(&with_root_password(""), &token, 4)
-                .await
-                .is_err()
-        );
+        assert!(logins.login(&with_root_password(""), &token).await.is_err());
     }
 
     #[test]
     fn a_tampered_token_is_rejected() {
         let auth = Auth::default();
-        let token = token(&auth, "jo.hn\u{e9}", Some(7));
+        let token = token(&auth, "jo.hn\u{e9}", 7);
         let (found, _) = login(&auth, &token).unwrap();
         assert_eq!((found.user.as_str(), found.revision), ("jo.hn\u{e9}", 1));
         for at in 0..token.len() {

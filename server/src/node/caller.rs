@@ -207,10 +207,7 @@ impl Credentials {
 
     async fn identity(&self, context: &ServiceContext, auth: &Auth) -> Result<Identity, Rejection> {
         match self {
-            Self::Token(token) => {
-                let version = context.handle.status().apply_version;
-                context.logins.login(auth, token, version).await
-            }
+            Self::Token(token) => context.logins.login(auth, token).await,
             Self::Certificate(user) => user.identity(auth),
         }
     }

@@ -11,6 +11,7 @@ use std::{
 };
 
 use conclave_core::{
+    apply_version::APPLY_VERSION_LATEST,
     flow::Flow,
     history::AUDIT_TARGET,
     ids::{Attachment, Revision, SessionId, Term},
@@ -269,7 +270,7 @@ impl ServiceContext {
         flow: Option<Flow>,
     ) -> Result<Answer, ApiError> {
         let mut tries = AGREED_WITHIN_TRIES;
-        while tries > 0 && self.handle.status().apply_version == 0 {
+        while tries > 0 && self.handle.status().apply_version < APPLY_VERSION_LATEST {
             match self.ask_in(flow, request(what.clone())).await {
                 Err(ApiError::Failed(Failure::NotAgreed)) => tries -= 1,
                 outcome => return outcome,

@@ -120,9 +120,7 @@ async fn extend(
     schedule: &JobSchedule,
     wall_ms: u64,
 ) -> Result<(), ApiError> {
-    let version = context.handle.status().apply_version;
-    let Some(run_times) = more_dates(name, schedule, &*calendar(schedule)?, wall_ms, version)
-    else {
+    let Some(run_times) = more_dates(name, schedule, &*calendar(schedule)?, wall_ms) else {
         return Ok(());
     };
     let command = QueueCommand {
@@ -167,7 +165,7 @@ mod tests {
     #[track_caller]
     fn assert_next(schedule: &JobSchedule, now: &str, expected: [&str; 2]) {
         let calendar = calendar(schedule).unwrap();
-        let more = more_dates(String::new(), schedule, &*calendar, ms(now), 5);
+        let more = more_dates(String::new(), schedule, &*calendar, ms(now));
         assert_eq!(more.unwrap().dates[..2], expected.map(ms));
     }
 

@@ -27,16 +27,12 @@ impl ServiceContext {
         let effects = self.handle.space_effects();
         let status = self.handle.status();
         let now = effects.now.iter().map(|it| current(it, &status));
-        let later = effects
-            .after_upgrade
-            .iter()
-            .map(|it| after_upgrade(it, &status));
         let past = effects.compaction.iter().map(|it| compacted(it, &status));
         let lost = effects
             .discards_for
             .iter()
             .map(|it| discarding(it, &status));
-        now.chain(lost).chain(later).chain(past).collect()
+        now.chain(lost).chain(past).collect()
     }
 
     /// Whether more than the largest queues are stopped.
@@ -98,22 +94,6 @@ fn current((stopped, cause): &Restriction, status: &Status) -> SpaceNotice {
             reason(*stopped, cause, status)
         ),
         remedy: remedy(cause, status) + &advice_to_stop(cause, status).unwrap_or_default(),
-    }
-}
-
-fn after_upgrade(restriction @ (stopped, cause): &Restriction, status: &Status) -> SpaceNotice {
-    let effect = effect(*stopped).1;
-    let reason = reason(*stopped, cause, status);
-    SpaceNotice {
-        kind: "upgrade".to_owned(),
-        summary: format!(
-            "the new release needs more space, so once the upgrade is finished, {effect}: {reason}"
-        ),
-        remedy: format!(
-            "hold the upgrade with --hold-upgrade, and first {}",
-            remedy(cause, status)
-        ),
-        ..current(restriction, status)
     }
 }
 

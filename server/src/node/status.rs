@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     fn rejected(rejection: R) -> ApiError {
-        ApiError::Rejected(Rejection::Contention(rejection.into()))
+        ApiError::Rejected(Rejection::Contention(rejection))
     }
 
     fn forced() -> ForcedRelease {

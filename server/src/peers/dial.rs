@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
-use conclave_core::{ids::NodeId, node::Handle, roster::Roster};
+use conclave_core::{ids::NodeId, log::Recovered, node::Handle, roster::Roster};
 use conclave_primitives::Coordinator;
 use conclave_proto::internal::PeerFrame;
 use conclave_tls::explain;
@@ -12,12 +12,17 @@ use tokio_stream::{StreamExt as _, wrappers::IntervalStream};
 use super::{
     Link, Peers,
     dialler::{CONNECT_WITHIN, Dialler},
+    greeting,
     outbox::Frames,
     wire::Wire,
 };
-use crate::config::{
-    options::{Member, Url},
-    tls::FRAMES,
+use crate::{
+    config::{
+        options::{Member, Url},
+        tls::FRAMES,
+    },
+    random::random,
+    releases,
 };
 
 /// Initial reconnect backoff. Short, because a refused redial shows that a leader has died.
@@ -142,6 +147,21 @@ async fn connect(
     }
 }
 
+/// Whether the peer at this address accepts the member with this log, and is too old for it. The
+/// greeting is all that it gets, so it changes nothing.
+pub(crate) async fn runs_old_release(dialler: &Dialler, url: &Url, log: &Recovered) -> bool {
+    let first = PeerFrame {
+        greeting: Some(greeting(log, random())),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..PeerFrame::default()
+    };
+    let Ok(mut wire) = dial(dialler, url).await else {
+        return false;
+    };
+    let response = exchange(&mut wire, &first).await;
+    response.is_ok_and(|it| it.greeting.is_some() && releases::is_too_old(&it.version))
+}
+
 /// Queries a member for its cluster ID and cluster configuration.
 pub(crate) async fn request_membership(
     dialler: &Dialler,
@@ -149,13 +169,9 @@ pub(crate) async fn request_membership(
 ) -> Result<(u64, Roster), LinkError> {
     let (_, response) = ask_for_configuration(dialler, url).await?;
     let cluster = response.greeting.map(|greeting| greeting.cluster_id);
-    let reason = match response.standing {
-        Some(_) => "it belongs to no cluster",
-        None => "its version lacks membership changes",
-    };
     cluster
         .zip(response.roster.and_then(Roster::from_schema))
-        .ok_or_else(|| LinkError::Rejected(reason.to_owned()))
+        .ok_or_else(|| LinkError::Rejected("it belongs to no cluster".to_owned()))
 }
 
 /// Returns the connection, and the response.

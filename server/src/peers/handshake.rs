@@ -14,6 +14,7 @@
 //! | has a conflicting lineage | rejected | stops if it is new and was replaced (2) |
 //! | has a later configuration than this sole voter | rejected | stops if it lost entries (3) |
 //! | is registered with another data directory | rejected | goes on |
+//! | runs a [release](crate::releases) that is too old | rejected | goes on |
 //! | is anything else | passed | merges its lineage and cluster configuration (4) |
 //!
 //! A member was *replaced* if the peer knows it with another incarnation. A *sole founder* began a
@@ -47,13 +48,14 @@ use super::{
     dial::PAUSE_MAX,
     dialler::CONNECT_WITHIN,
     lineage::{Lineage, LineageFile},
-    releases::Release,
 };
-use crate::{config::options::Url, storage};
+use crate::{config::options::Url, releases, storage};
 
 /// For this long after its first start, a member loses almost nothing by stopping. So it then stops
 /// even for a peer of another cluster that has no leader.
 const NEW_FOR: Duration = Duration::from_secs(10);
+/// Limits what a peer can put into status responses.
+const VERSION_CHARS_MAX: usize = 64;
 
 impl Peers {
     /// Adds the cluster configuration, lineage and version to this member's first frame.
@@ -96,7 +98,11 @@ impl Peers {
         if let Some(greeting) = &frame.greeting {
             self.check_directory(greeting)?;
             if self.link(from).is_some() {
-                self.releases().insert(from, Release::of_sender(frame));
+                let version = frame.version.chars().take(VERSION_CHARS_MAX);
+                self.releases().insert(from, version.collect());
+            }
+            if releases::is_too_old(&frame.version) {
+                return Err(releases::rejection_of(&format!("member {from}")));
             }
         }
         // A configuration that never listed this member is outdated or from another cluster.
@@ -189,11 +195,11 @@ impl Peers {
     }
 
     /// The release that a peer ran when it was last connected, if it has been.
-    pub(crate) fn version_of(&self, peer: NodeId, apply_version_max: u32) -> Option<String> {
-        self.releases().get(&peer)?.version(apply_version_max)
+    pub(crate) fn version_of(&self, peer: NodeId) -> Option<String> {
+        self.releases().get(&peer).cloned()
     }
 
-    pub(super) fn releases(&self) -> MutexGuard<'_, BTreeMap<NodeId, Release>> {
+    fn releases(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

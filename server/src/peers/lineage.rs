@@ -23,7 +23,7 @@ use crate::storage::{self, LINEAGE};
 pub(super) struct Lineage(BTreeMap<NodeId, u64>);
 
 impl Lineage {
-    /// The lineage of a first frame's sender. Older versions send only the cluster configuration.
+    /// The lineage of a first frame's sender, with the directories in its cluster configuration.
     pub(super) fn of_sender(frame: &PeerFrame) -> Self {
         let members = frame.roster.iter().flat_map(|it| &it.seats);
         Self::from_schema(&frame.lineage).with(members.map(|it| (NodeId(it.node), it.incarnation)))

@@ -23,7 +23,7 @@ use super::{
     standing,
     wire::Wire,
 };
-use crate::{config::options::Url, net::Connection};
+use crate::{config::options::Url, net::Connection, releases};
 
 /// A member may have to wait for a leader, and for other changes.
 const GRANTED_WITHIN: Duration = Duration::from_secs(20);
@@ -44,11 +44,14 @@ pub(crate) struct Origin {
     pub(crate) is_certified: bool,
 }
 
-/// Asks what is at an address. Also returns whether it understands membership requests.
-pub(crate) async fn ask(dialler: &Dialler, url: &Url) -> Result<(Presence, bool), LinkError> {
+/// Asks what is at an address. A server that names no process is of a release that would grant a
+/// request unchecked, if at all.
+pub(crate) async fn ask(dialler: &Dialler, url: &Url) -> Result<Presence, LinkError> {
     let (_, frame) = ask_for_configuration(dialler, url).await?;
-    let understands_requests = frame.standing.is_some();
-    Ok((standing::read(frame)?, understands_requests))
+    if frame.standing.as_ref().is_none_or(|it| it.process == 0) {
+        return Err(LinkError::Rejected(releases::rejection_of("that server")));
+    }
+    standing::read(frame)
 }
 
 /// Sends a request to the process that has sent `view`. It gets the password only if it needs one.

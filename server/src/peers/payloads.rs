@@ -13,7 +13,7 @@ use tokio::{
     time::{self, Instant},
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::{
     Peers,
@@ -205,11 +205,7 @@ pub(super) async fn catch_up(
         ids: Vec::new(),
         after: store.highest(),
     };
-    match Incoming::request(client, request).await {
-        // A release without this call has no payloads.
-        Err(FetchError::Rejected(status)) if status.code() == Code::Unimplemented => Ok(0),
-        incoming => incoming?.store(store).await,
-    }
+    Incoming::request(client, request).await?.store(store).await
 }
 
 impl Peers {

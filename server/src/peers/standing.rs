@@ -20,8 +20,8 @@
 //! member grants a membership request only if it finds the sender's ID at the sender's address.
 //!
 //! Only a voter's word makes a leader [`Leader::Reported`]. A learner does not notice that its
-//! leader has gone silent, and a member before 0.1.5 does not say whether it has a leader, so
-//! theirs is only [`Leader::Presumed`]. That is enough for a starting server to join their cluster,
+//! leader has gone silent, so its leader is only [`Leader::Presumed`]. That is enough for a starting
+//! server to join its cluster,
 //! or to wait because of it. A running sole voter stops if it finds another cluster on its list,
 //! and that drastic step needs a reported leader.
 //!
@@ -36,9 +36,9 @@ use conclave_proto::internal::{PeerFrame, PeerGreeting, Seat, Standing};
 
 use super::dial::LinkError;
 
-/// Fails if the frame has neither a `Standing` nor a cluster configuration, as from an old release.
+/// Fails if the frame has neither a `Standing` nor a cluster configuration.
 pub(crate) fn read(frame: PeerFrame) -> Result<Presence, LinkError> {
-    let is_current = frame.standing.is_some();
+    let has_standing = frame.standing.is_some();
     let standing = frame.standing.unwrap_or_default();
     let entry = |Seat { name, peer_url, .. }| Listed { name, peer_url };
     let process = standing.process;
@@ -50,22 +50,24 @@ pub(crate) fn read(frame: PeerFrame) -> Result<Presence, LinkError> {
             node: NodeId(greeting.node),
             process,
             list,
-            leader: if frame.has_leader && roster.is_voter(NodeId(greeting.node)) {
-                Leader::Reported
-            } else if !frame.has_leader && is_current {
+            leader: if !frame.has_leader {
                 Leader::Absent
+            } else if roster.is_voter(NodeId(greeting.node)) {
+                Leader::Reported
             } else {
                 Leader::Presumed
             },
             roster,
             voters_needed: standing.voters_needed as usize,
         })),
-        None if is_current => Ok(Presence::Outsider(Outsider {
+        None if has_standing => Ok(Presence::Outsider(Outsider {
             process,
             list,
             was_removed: standing.was_removed,
         })),
-        None => Err(LinkError::Rejected("its version is too old".to_owned())),
+        None => Err(LinkError::Rejected(
+            "it does not describe itself".to_owned(),
+        )),
     }
 }
 

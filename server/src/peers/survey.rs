@@ -19,10 +19,10 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{Peers, releases::Release};
+use super::Peers;
 use crate::{random, worker};
 
-/// How long to wait for the other members. Released clients wait for a second, and must still get
+/// How long to wait for the other members. Clients wait for a second, and must still get
 /// the other loads if one member is silent.
 const RESPONSES_WITHIN: Duration = Duration::from_millis(500);
 /// Reports in progress, and responses that nobody has read yet. It allows several surveys of a full
@@ -57,13 +57,7 @@ impl Peers {
         let mut responses = self.survey.responses.subscribe();
         let request = message(Message::LoadRequest(LoadRequest { number, user }));
         let reachable = self.reports().into_iter().filter(|it| it.is_reachable());
-        let asked = reachable.filter(|it| {
-            !self
-                .releases()
-                .get(&it.id)
-                .is_some_and(Release::ignores_surveys)
-        });
-        let requests = Vec::from_iter(asked.map(|link| (link.id, request.clone())));
+        let requests = Vec::from_iter(reachable.map(|link| (link.id, request.clone())));
         let expected = requests.len() - self.send(requests).len();
         let mut loads = Vec::new();
         let deadline = Instant::now() + RESPONSES_WITHIN;

@@ -25,6 +25,9 @@ pub enum ServerError {
     /// The server cannot form a new cluster from its data.
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    /// Members of an old release deny this one a majority.
+    #[error("{0}; this member's old program can still start on its data")]
+    OldPeers(String),
     /// The server cannot listen on an address.
     #[error(transparent)]
     Bind(#[from] BindError),

@@ -46,9 +46,6 @@ const RELEASED_WITHIN: Duration = Duration::from_secs(60);
 /// How often the server checks for that. Short, since it delays rejoining.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Adds this server through the client API, if the members are too old to add it at the peer port.
-pub type AddAsClient = Arc<dyn Fn(Options) -> Result<(), String> + Send + Sync>;
-
 /// How a server finds its cluster.
 #[derive(Clone, Default)]
 pub struct Plan {
@@ -64,8 +61,8 @@ pub struct Plan {
     pub login: Option<(String, String)>,
     /// Whether a new cluster enables authentication, with that password for root.
     pub creates_root: bool,
-    /// Set by `--join`, which also forbids founding an empty cluster.
-    pub add_as_client: Option<AddAsClient>,
+    /// Whether `--join` is set, which forbids founding an empty cluster.
+    pub must_join: bool,
 }
 
 impl fmt::Debug for Plan {

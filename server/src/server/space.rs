@@ -36,7 +36,7 @@ pub(super) async fn warn_while_short(context: Arc<ServiceContext>) {
         });
         // Skip the notices about history, since the leader logs a compaction as it proposes it.
         for notice in notices.iter().filter(|it| it.kind != "history") {
-            if !logged.contains_key(&subject(notice)) && context.handle.knows_users() {
+            if !logged.contains_key(&subject(notice)) && context.handle.takes_calls() {
                 logged.insert(subject(notice), Instant::now());
                 warn(&context, notice).await;
             }

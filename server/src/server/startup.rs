@@ -161,11 +161,20 @@ fn join(options: &Options) -> Result<Option<Topology>, ServerError> {
     }
     let dialler = Dialler::new(alone.peer_mode, alone.peer_tls.as_ref())?;
     tracing::info!("the data directory is empty: requesting this member's ID from the others");
-    let find = || {
-        let joined = joining::find_cluster(alone.topology.own(), &others, &dialler);
-        Ok(Some(runtime()?.block_on(joined)?))
+    let joined = joining::find_cluster(alone.topology.own(), &others, &dialler);
+    Ok(Some(block_on(joined)??))
+}
+
+/// Runs `work` on a thread of its own, since the caller's may already be in a runtime and thus
+/// unable to block on another.
+pub(super) fn block_on<T: Send>(work: impl Future<Output = T> + Send) -> Result<T, ServerError> {
+    let run = || {
+        let runtime = runtime()?;
+        let result = runtime.block_on(work);
+        // Do not wait for a blocking DNS lookup that may still be running.
+        runtime.shutdown_background();
+        Ok(result)
     };
-    // The caller's thread may already be in a runtime and thus unable to block on another.
-    let found = thread::scope(|scope| scope.spawn(find).join());
-    found.unwrap_or_else(|panic| panic::resume_unwind(panic))
+    let ran = thread::scope(|scope| scope.spawn(run).join());
+    ran.unwrap_or_else(|panic| panic::resume_unwind(panic))
 }

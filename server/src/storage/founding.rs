@@ -30,7 +30,10 @@
 
 use std::{fs, io, path::Path};
 
-use conclave_core::{apply_version::APPLY_VERSION_LATEST, checkpoint::Continuation};
+use conclave_core::{
+    apply_version::{APPLY_VERSION_LATEST, APPLY_VERSION_SERVED_MIN},
+    checkpoint::Continuation,
+};
 use conclave_proto::internal::{CheckpointSystem, checkpoint_record::Record};
 
 use super::{
@@ -89,7 +92,11 @@ pub(crate) fn stage(
     let staged = restore::stage(path, continuation, |sink, importer| {
         let Seed::Snapshot(snapshot) = seed else {
             sink(Record::System(CheckpointSystem {
-                apply_version: APPLY_VERSION_LATEST - u32::from(settings.hold_upgrade),
+                apply_version: if settings.hold_upgrade {
+                    APPLY_VERSION_SERVED_MIN
+                } else {
+                    APPLY_VERSION_LATEST
+                },
                 ..CheckpointSystem::default()
             }))?;
             return Ok((1, topology, ()));

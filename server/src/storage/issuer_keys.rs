@@ -1,8 +1,7 @@
 //! Reads and writes `issuer-keys.json`, which has the keys that were last fetched from each issuer.
 //!
 //! With it, a member that restarts while an issuer is down still accepts that issuer's tokens. It is
-//! only a cache: a file that is missing, damaged or of another format counts as empty, and releases
-//! before 0.1.7 ignore it.
+//! only a cache: a file that is missing, damaged or of another format counts as empty.
 
 use std::{fs, io, path::Path};
 

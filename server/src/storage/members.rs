@@ -2,7 +2,7 @@
 //!
 //! It is written on first start and on every membership change. As in etcd, it overrides the
 //! `initial-*` flags, so a directory stays usable when their addresses, names or token change.
-//! Version 0.1.0 ignores this file and computes the same IDs from its flags.
+//! A directory of version 0.1.0 lacks this file. Its IDs then follow from the flags.
 
 use std::{fmt::Write as _, fs, io, path::Path};
 

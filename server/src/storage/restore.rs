@@ -88,7 +88,7 @@ pub struct Numbering {
 }
 
 impl Numbering {
-    /// Whether a restore cannot keep this apply version, even if a member holds the upgrade.
+    /// Whether a restore cannot keep this apply version, so that its old release cannot run the new cluster.
     pub fn upgrades(self, version: u32) -> bool {
         version != 0 && self.continuation().apply_version(version) != version
     }
@@ -209,14 +209,7 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
         state = replay(path, state, &entries, &old.payloads)?;
     }
     let mut state = replay(path, state, &old.recovered.entries, &old.payloads)?;
-    let version = state.system().apply_version();
-    if settings.hold_upgrade && Numbering::default().upgrades(version) {
-        let why = format!(
-            "forcing a new cluster would finish the upgrade from apply version {version}; start \
-             without --hold-upgrade, or go back to the old release first"
-        );
-        return Err(failed(path)(io::Error::other(why)).into());
-    }
+    storage::check_hold(settings, state.system().apply_version())?;
     let alone = vec![(name.clone(), peer_url)];
     let topology = Topology::new(name, alone, &random::random().to_string())?;
     let (topology, ()) = stage(path, Continuation::default(), |sink, importer| {

@@ -123,7 +123,7 @@ impl Snapshot {
     }
 
     /// Like [`Self::open`]. This call and later reads of the records add to `read_bytes`.
-    pub fn open_with_progress(path: &Path, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
+    pub(crate) fn open_with_progress(path: &Path, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
         Store::Disk.snapshot(path, read_bytes)
     }
 

@@ -416,7 +416,7 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
     args.numbering.warn(contents.revision);
     if let Some(version) = version.filter(|it| numbering.upgrades(*it)) {
         output::report_line(&format!(
-            "the restore upgrades this data from apply version {version}, even with --hold-upgrade; \
+            "the restore upgrades this data from apply version {version}; \
              to stay with the old release, restore with its program"
         ));
     }

@@ -117,7 +117,7 @@ pub(super) fn check_kept(keyspace: &Keyspace, put: &Put) -> Result<(), TxnError>
 }
 
 /// Checks that a range of a transaction can be read at its revision.
-pub fn check_state_for_range(keyspace: &Keyspace, range: &Range) -> Result<(), TxnError> {
+fn check_state_for_range(keyspace: &Keyspace, range: &Range) -> Result<(), TxnError> {
     match u64::try_from(range.revision) {
         Ok(0) => Ok(()),
         Ok(revision) => Ok(keyspace.check_readable(revision)?),

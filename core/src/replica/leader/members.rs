@@ -4,14 +4,13 @@
 use std::collections::BTreeMap;
 
 use conclave_proto::internal::{
-    ChangeMembers, Command, Hello, RaiseApplyVersion,
+    ChangeMembers, Command, Hello,
     change_members::{Change, Decision},
     command::Body,
 };
 
 use super::{Leader, Leadership};
 use crate::{
-    apply_version::{MEMBER_EVENTS_SINCE, MEMBERSHIP_CHANGES_SINCE},
     auth::Caller,
     ids::{Index, NodeId},
     log::EntryKind,
@@ -78,13 +77,7 @@ impl<M: Machine> Leader<'_, M> {
             }
             Err(rejection) => {
                 asked.decision = Some(Decision::Refused(rejection.into()));
-                if self.base.apply_version() >= MEMBERSHIP_CHANGES_SINCE {
-                    self.propose(vec![command]);
-                } else {
-                    // Keep the rejection out of the log: the outdated member, which remains, would stop
-                    // at that entry.
-                    self.reject(vec![command]);
-                }
+                self.propose(vec![command]);
             }
         }
     }
@@ -129,30 +122,20 @@ impl<M: Machine> Leader<'_, M> {
         if let Some(member) = next.seats.get_mut(&self.base.config.node) {
             member.incarnation = self.base.incarnation;
         }
-        let mut commands = Vec::new();
-        if self.base.apply_version() < MEMBERSHIP_CHANGES_SINCE {
-            // Raise the apply version with this change, which removes the last member that blocked the
-            // upgrade.
-            let version = MEMBERSHIP_CHANGES_SINCE;
-            commands.push(own(Body::RaiseApplyVersion(RaiseApplyVersion { version })));
-        }
-        // Earlier versions would record another event for the same entry.
-        let is_recorded = self.base.apply_version() >= MEMBER_EVENTS_SINCE;
         let asked = match command.body {
-            Some(Body::ChangeMembers(asked)) if is_recorded => asked,
+            Some(Body::ChangeMembers(asked)) => asked,
             _ => ChangeMembers::default(),
         };
         let body = Some(Body::ChangeMembers(ChangeMembers {
             decision: Some(Decision::Accepted(next.to_schema())),
             ..asked
         }));
-        commands.push(Command { body, ..command });
-        self.propose_as(EntryKind::Membership, commands);
+        self.propose_as(EntryKind::Membership, vec![Command { body, ..command }]);
     }
 
     /// Assigns a member that has not yet joined to the first directory that claims it.
     pub(crate) fn assign_vacant_member(&mut self, node: NodeId, hello: &Hello) {
-        if self.base.consensus.may_change_members() {
+        if self.may_propose() && self.base.consensus.may_change_members() {
             let next = self.base.roster().with(node, |member| {
                 member.incarnation = hello.incarnation;
                 member.name.clone_from(&hello.name);
@@ -173,6 +156,7 @@ impl<M: Machine> Leader<'_, M> {
         let ready = members
             .find(|(id, it)| it.suffrage == Suffrage::Staging && self.own.is_in_sync(base, **id));
         if let Some((node, next)) = ready.map(|(id, _)| (*id, base.roster().promoted(*id)))
+            && self.may_propose()
             && next.has_majority(|voter| self.own.is_alive(base, voter))
         {
             self.propose_membership(next, own_change(node, Some(Change::Promote(true))));

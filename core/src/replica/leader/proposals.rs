@@ -63,7 +63,7 @@ impl<M: Machine> Leader<'_, M> {
     }
 
     pub(super) fn propose_as(&mut self, kind: EntryKind, commands: Vec<Command>) -> bool {
-        if !self.may_propose() {
+        if !self.own.is_current(self.base) {
             self.reject(commands);
             return false;
         }
@@ -90,8 +90,9 @@ impl<M: Machine> Leader<'_, M> {
         true
     }
 
-    /// The time and this leader's limits. Older members would ignore a field or stop at it, so each
-    /// stays empty until its apply version is in force.
+    /// The time and this leader's limits. The fields determine the rules by which the entry is
+    /// applied, so each stays empty until its apply version is in force. That matters for the entries
+    /// that finish the restore of an old snapshot, and that raise an old version.
     fn stamp(&mut self) -> Stamp {
         self.base.clock.raise(self.base.state.system().log_time());
         let agreed_date_ms = wall_ms(self.base);

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use conclave_proto::internal::{DiskReport, peer_message::Message};
 
-use super::{Payloads, live_bytes, v7};
+use super::{Payloads, live_bytes};
 use crate::{
-    apply_version::PAYLOADS_SINCE,
     flow::Rates,
     ids::NodeId,
     machine::Machine,
@@ -48,9 +47,7 @@ impl DiskReports {
                 refuses_writes: report.refuses_writes,
             })
         };
-        let older = self.of_voters(base).filter(|(_, it)| it.data.is_none());
         self.disks = Disks {
-            free_of_older: older.map(|(_, it)| v7::free_bytes(base, it)).min(),
             members: self.of_voters(base).filter_map(member).collect(),
             voters: base.roster().voters().count(),
         };
@@ -60,10 +57,7 @@ impl DiskReports {
     }
 
     /// The reports that set limits. A learner is in no majority, so the cluster can do without it.
-    pub(super) fn of_voters<M: Machine>(
-        &self,
-        base: &Base<M>,
-    ) -> impl Iterator<Item = (NodeId, &DiskReport)> {
+    fn of_voters<M: Machine>(&self, base: &Base<M>) -> impl Iterator<Item = (NodeId, &DiskReport)> {
         let others = self.others.iter().map(|(id, (report, _))| (*id, report));
         let own = self.own.as_ref().map(|it| (base.config.node, it));
         let all = others.chain(own);
@@ -139,7 +133,7 @@ impl Payloads {
     pub(crate) fn report_if_due<M: Machine>(&mut self, base: &mut Base<M>, is_behind: bool) {
         let has_changed = |it: DiskReport| {
             it.lags != self.lags()
-                || it.capacity_bytes == UNKNOWN && !is_behind
+                || it.data.is_none() && !is_behind
                 || it.missing == UNKNOWN && self.missing(is_behind).is_some()
         };
         let is_old = base.now.boot_us >= self.reports.sent_us + REPORT_LASTS_US / 2;
@@ -153,39 +147,32 @@ impl Payloads {
     }
 
     fn report<M: Machine>(&mut self, base: &mut Base<M>, is_behind: bool) {
-        let (Some(measured), Some(local)) = (self.reports.measured, &self.local) else {
+        let Some(measured) = self.reports.measured.filter(|_| self.local.is_some()) else {
             return;
         };
         let measured_room = || {
-            let (capacity_bytes, is_full) = v7::room(base, local, measured.volumes);
             let Volumes { data, packs } = measured.report(base.state.need());
             DiskReport {
-                capacity_bytes,
-                is_full,
                 data: Some(data),
                 packs,
                 ..DiskReport::default()
             }
         };
         let mut report = if is_behind {
-            // A member that is behind reports no capacity: its files are incomplete, and rejecting
+            // A member that is behind reports no volumes: its files are incomplete, and rejecting
             // writes would not make the backlog fit there.
-            DiskReport {
-                capacity_bytes: UNKNOWN,
-                ..DiskReport::default()
-            }
+            DiskReport::default()
         } else {
             *self.reports.room.get_or_insert_with(measured_room)
         };
+        report.capacity_bytes = UNKNOWN;
         report.lags = self.lags();
         report.refuses_writes = self.reports.refuses_writes;
         report.missing = self.missing(is_behind).unwrap_or(UNKNOWN);
         self.reports.own = Some(report);
         self.reports.summarize(base);
         self.reports.sent_us = base.now.boot_us;
-        if base.apply_version() >= PAYLOADS_SINCE {
-            base.broadcast(&Message::DiskReport(report));
-        }
+        base.broadcast(&Message::DiskReport(report));
     }
 
     fn lags(&self) -> bool {

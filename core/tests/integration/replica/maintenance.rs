@@ -149,7 +149,8 @@ fn the_minimum_match_index_never_exceeds_the_last_entry() {
 }
 
 #[test]
-fn the_apply_version_is_raised_only_once_every_member_supports_it() {
+fn only_the_served_apply_version_is_raised_to_without_every_member() {
+    VERSION_MAX.set(NEXT_VERSION);
     let mut cluster = Cluster::new(3);
     // All members must know each other before any may vote.
     cluster.run_ms(100);
@@ -163,7 +164,7 @@ fn the_apply_version_is_raised_only_once_every_member_supports_it() {
             state.system().apply_version(),
         )
     };
-    assert_eq!(version(&cluster), (2, 0));
+    assert_eq!(version(&cluster), (2, APPLY_VERSION_SERVED_MIN));
     let new = cluster.append(leader, "*");
     cluster.run_ms(100);
     assert!(matches!(
@@ -172,12 +173,13 @@ fn the_apply_version_is_raised_only_once_every_member_supports_it() {
     ));
     cluster.cut.clear();
     cluster.run_ms(4_000);
-    assert_eq!(version(&cluster), (3, APPLY_VERSION));
+    assert_eq!(version(&cluster), (3, NEXT_VERSION));
     cluster.assert_equal_states();
 }
 
 #[test]
 fn one_member_that_holds_the_upgrade_keeps_the_apply_version_of_the_cluster() {
+    VERSION_MAX.set(NEXT_VERSION);
     let mut cluster = Cluster::new(3);
     let id = NodeId(2);
     let log = cluster.nodes[&id].log.clone();
@@ -197,7 +199,7 @@ fn one_member_that_holds_the_upgrade_keeps_the_apply_version_of_the_cluster() {
         let state = cluster.nodes[&cluster.leader()].replica.state();
         state.system().apply_version()
     };
-    assert_eq!(version(&cluster), 1);
+    assert_eq!(version(&cluster), APPLY_VERSION_SERVED_MIN);
     // The new command is never logged, whichever node receives it. Older commands are.
     for node in [cluster.leader(), cluster.follower()] {
         let (new, old) = (cluster.append(node, "*"), cluster.append(node, "a"));
@@ -214,7 +216,7 @@ fn one_member_that_holds_the_upgrade_keeps_the_apply_version_of_the_cluster() {
     let late = NodeId(3);
     cluster.cut.push(late);
     cluster.run_ms(4_000);
-    assert_eq!(version(&cluster), APPLY_VERSION);
+    assert_eq!(version(&cluster), NEXT_VERSION);
     // A member that has not seen the new version must not report the upgrade as unfinished.
     let new = cluster.append(late, "*");
     cluster.run_ms(20_000);

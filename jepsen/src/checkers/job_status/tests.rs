@@ -53,7 +53,6 @@ fn end(end: End) -> Fact {
 fn running(attempt: u32) -> JobStatus {
     let mut checker = JobStatus::default();
     for fact in [
-        Fact::Upgraded(VERSION),
         Fact::Put(1),
         claim(FIRST, attempt, shown("", 0)),
         save(FIRST, "40", listed(&[], &[])),

@@ -24,8 +24,8 @@ impl Site {
         if machine.disk.data.is_none() && !list.contains(&machine.address) {
             return;
         }
-        let (is_old, witness) = (machine.is_old, Witness::new(self.clock));
-        self.trace(index, format_args!("starts with {list:?}, old: {is_old}"));
+        let witness = Witness::new(self.clock);
+        self.trace(index, format_args!("starts with {list:?}"));
         self.machines[index].process = Some(Process {
             entries: self.entries(index, &list),
             candidate: self.candidate(index, &list),
@@ -33,8 +33,6 @@ impl Site {
             phase: Phase::Asking,
             round: Vec::new(),
             position: 0,
-            assumes_own: false,
-            is_old,
             has_another_directory: false,
             witness,
         });
@@ -79,10 +77,9 @@ impl Site {
     /// Asks one address, and decides after the last.
     pub(super) fn ask_next(&mut self, index: usize) -> Verdict {
         let machine = &self.machines[index];
-        let (position, is_old) = (machine.process().position, machine.process().is_old);
+        let position = machine.process().position;
         let address = machine.process().list[position];
-        let assumes_own =
-            address == machine.address && machine.own_name == OwnName::Loopback && !is_old;
+        let assumes_own = address == machine.address && machine.own_name == OwnName::Loopback;
         let (presence, from) = if assumes_own {
             (machine.process().candidate.presence(), Some(index))
         } else {
@@ -95,7 +92,6 @@ impl Site {
         let process = self.machines[index].process_mut();
         process.round.truncate(position);
         process.round.push((presence, from));
-        process.assumes_own = assumes_own || process.assumes_own && position > 0;
         process.position = (position + 1) % process.list.len();
         if process.position > 0 {
             return Ok(());
@@ -127,13 +123,9 @@ impl Site {
         let machine = &mut self.machines[index];
         let needed = voters_needed(machine.process().list.len());
         (machine.disk.learner_of, machine.disk.removed_learner) = (None, None);
-        let Some(data) = &mut machine.disk.data else {
-            // It runs 0.1.5, and the volume that has appeared is empty.
-            machine.process = None;
-            return;
-        };
+        let data = machine.data_mut();
         (data.lagging, data.voters_needed) = (None, data.voters_needed.min(needed));
-        let asks_again = data.identity.is_sole_voter() && !machine.process().is_old;
+        let asks_again = data.identity.is_sole_voter();
         let candidate = self.candidate(index, &self.machines[index].process().list.clone());
         let process = self.machines[index].process_mut();
         process.phase = if asks_again {
@@ -218,16 +210,12 @@ impl Site {
             self.machines[machine].address,
             self.machines[machine].process(),
         );
-        let number = if process.is_old {
-            0
-        } else {
-            process.candidate.process()
-        };
+        let number = process.candidate.process();
         let found = self.dial(grantor, address).map(|it| self.presence(it));
         let is_confirmed = found
             .unwrap_or(Presence::Silent)
             .confirms_request_of(number);
-        if !is_confirmed && !self.machines[grantor].process().is_old {
+        if !is_confirmed {
             return Ok(());
         }
         self.check_joining(machine, self.machines[grantor].data().history)?;
@@ -241,7 +229,7 @@ impl Site {
         }
     }
 
-    /// Chooses a running member as the server does, which prefers those that confirm requests.
+    /// Chooses a running member as the server does.
     fn grantor(&mut self, machine: usize, cluster: u64) -> Option<usize> {
         let process = self.machines[machine].process();
         let grantors = process.round.iter().filter_map(|response| match response {
@@ -250,9 +238,7 @@ impl Site {
             }
             _ => None,
         });
-        let mut grantors = Vec::from_iter(grantors);
-        let has_choice = !process.is_old && grantors.iter().any(|it| it.1.confirms_requests());
-        grantors.retain(|it| it.1.confirms_requests() || !has_choice && !process.assumes_own);
+        let grantors = Vec::from_iter(grantors);
         let (grantor, view) = *grantors.get(self.rng.index(grantors.len().max(1)))?;
         let is_same = |it: &View| (it.cluster, it.process) == (cluster, view.process);
         let runs = self.machines[grantor].is_in(&Phase::Member);

@@ -1,8 +1,7 @@
 //! The invariants, judged by the true history of each disk.
 //!
 //! They excuse only what no server can detect: a rival that it cannot reach, a list that names no
-//! survivor, volumes that are not mounted, two machines that both seem to have one address, and
-//! what a server of 0.1.5 does.
+//! survivor, volumes that are not mounted, and two machines that both seem to have one address.
 
 use std::collections::BTreeMap;
 
@@ -27,8 +26,6 @@ pub(super) const LIVENESS: &str = "liveness";
 /// What has happened in a run.
 #[derive(Debug, Default)]
 pub(super) struct Record {
-    /// A server of 0.1.5 has done what later ones must not, so nothing is promised any more.
-    pub(super) is_misconfigured: bool,
     /// Whether production may have two histories through no fault of its servers.
     may_be_split: bool,
     /// Whether the twin and its original may both have been taken for the owner of their address.
@@ -194,8 +191,7 @@ impl Site {
             .is_some_and(|(own, theirs)| own.history != theirs.history);
         let is_rival = is_another && self.is_rival(machine, from);
         let serves = is_rival && self.serves(from);
-        let is_confusable = STAGING.contains(&machine) == STAGING.contains(&from)
-            || self.machines[from].process().is_old;
+        let is_confusable = STAGING.contains(&machine) == STAGING.contains(&from);
         let history = theirs.map(|it| it.history);
         let witness = &mut self.machines[machine].process_mut().witness;
         witness.histories.extend(history.map(|it| (position, it)));
@@ -248,18 +244,6 @@ impl Site {
 
 /// The checks.
 impl Site {
-    /// Fails, unless a server of 0.1.5 is to blame. That ends the run.
-    fn blame(&mut self, machines: &[usize], checker: &'static str, what: String) -> Verdict {
-        self.record.is_misconfigured |= machines
-            .iter()
-            .any(|it| self.machines[*it].process().is_old);
-        if self.record.is_misconfigured {
-            Ok(())
-        } else {
-            broken(checker, what)
-        }
-    }
-
     /// A member waits only if it has met another history of its own environment.
     pub(super) fn check_decision(&mut self, machine: usize, step: &Step) -> Verdict {
         let process = self.machines[machine].process_mut();
@@ -268,11 +252,7 @@ impl Site {
             Step::Wait(Obstacle::Rival(..))
                 if !process.witness.has_met_another && !process.has_another_directory =>
             {
-                self.blame(
-                    &[machine],
-                    LIVENESS,
-                    format!("{machine} waits without a rival"),
-                )
+                broken(LIVENESS, format!("{machine} waits without a rival"))
             }
             _ => Ok(()),
         }
@@ -310,7 +290,7 @@ impl Site {
             STAGING.contains(&machine) == STAGING.contains(&other),
         ) {
             (true, _) => broken(LIVENESS, what),
-            (false, false) => self.blame(&[other], LIVENESS, what),
+            (false, false) => broken(LIVENESS, what),
             (false, true) => Ok(()),
         }
     }
@@ -319,11 +299,7 @@ impl Site {
     pub(super) fn check_overwriting(&mut self, index: usize) -> Verdict {
         let machine = &self.machines[index];
         if machine.process().has_another_directory && machine.disk.data.is_some() {
-            self.blame(
-                &[index],
-                KEEPS_DATA,
-                format!("{index} overwrites its volume"),
-            )
+            broken(KEEPS_DATA, format!("{index} overwrites its volume"))
         } else {
             Ok(())
         }
@@ -336,12 +312,7 @@ impl Site {
         }
         let process = self.machines[founder].process();
         let (witness, asked) = (&process.witness, process.round.iter().flat_map(|it| it.1));
-        let is_deceived = |it: usize| {
-            self.machines[it]
-                .process
-                .as_ref()
-                .is_none_or(|it| it.is_old)
-        };
+        let is_deceived = |it: usize| self.machines[it].process.is_none();
         let twin = self.machines[TWIN].address;
         let may_miss_a_twin =
             self.machines[founder].address == twin || self.record.has_had_stale_records;
@@ -365,14 +336,7 @@ impl Site {
         if self.histories[history].is_staging == STAGING.contains(&machine) {
             return Ok(());
         }
-        let is_old = |(presence, from): &(Presence, Option<usize>)| {
-            let is_foreign = |it: usize| STAGING.contains(&it) != STAGING.contains(&machine);
-            matches!(presence, Presence::Member(it) if it.process == 0)
-                && from.is_some_and(is_foreign)
-        };
-        self.record.is_misconfigured |= self.machines[machine].process().round.iter().any(is_old);
-        self.blame(
-            &[machine],
+        broken(
             ONE_CLUSTER,
             format!("{machine} joins the other environment"),
         )
@@ -384,19 +348,8 @@ impl Site {
             self.owner(self.machines[by].address),
             self.machines[grantor].data().history,
         );
-        // A request of 0.1.5 names no process, so a stale record can confirm it with any empty server.
-        // And such a server ignores a volume with its own member that has appeared under it.
-        let excused = if self.machines[grantor].stale.is_some() || by == home {
-            by
-        } else {
-            grantor
-        };
         if self.is_member(home, history) && self.machines[home].data().identity.node == node {
-            self.blame(
-                &[excused, grantor],
-                KEEPS_DATA,
-                format!("{by} evicts the member on {home}"),
-            )
+            broken(KEEPS_DATA, format!("{by} evicts the member on {home}"))
         } else {
             Ok(())
         }
@@ -444,7 +397,7 @@ impl Site {
             );
         }
         self.record.token = self.record.token.max(token);
-        if !process.is_old && self.machines[machine].data().identity.is_sole_voter() {
+        if self.machines[machine].data().identity.is_sole_voter() {
             self.check_sole_voter(machine)
         } else {
             Ok(())
@@ -485,7 +438,6 @@ impl Site {
         let finds = |from: usize, to: usize| {
             let (process, address) = (self.machines[from].process(), self.machines[to].address);
             process.witness.started_at > self.record.disturbed_at
-                && !process.is_old
                 && process.list.contains(&address)
                 && self.dial(from, address) == Some(to)
                 && self.is_rival(from, to)

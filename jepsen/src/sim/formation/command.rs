@@ -28,7 +28,7 @@ pub(crate) fn run(options: &Options) -> ExitCode {
         say(&format!("{problem}\n"));
         return ExitCode::from(2);
     }
-    let (mut excused, mut split) = (0, 0);
+    let mut split = 0;
     for seed in (0..options.seeds).map(|it| options.start.wrapping_add(it)) {
         let mut site = Site::new(seed, options.trace);
         if let Err(violation) = site.run() {
@@ -36,11 +36,10 @@ pub(crate) fn run(options: &Options) -> ExitCode {
             say(&format!("violation seed={seed} checker={checker} {what}\n"));
             return ExitCode::from(1);
         }
-        excused += u64::from(site.record.is_misconfigured);
         split += u64::from(site.record.writes.len() > 1);
     }
     say(&format!(
-        "seeds={} with_several_histories={split} ended_by_an_old_server={excused} violations=0\n",
+        "seeds={} with_several_histories={split} violations=0\n",
         options.seeds
     ));
     ExitCode::SUCCESS

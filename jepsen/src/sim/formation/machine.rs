@@ -18,8 +18,6 @@ pub(super) struct Machine {
     /// A volume that belongs there, but is not mounted.
     pub(super) unmounted: Option<Disk>,
     pub(super) process: Option<Process>,
-    /// Whether its next start runs 0.1.5.
-    pub(super) is_old: bool,
     /// Whether its list has its own entry, and spells the others' addresses in another way.
     pub(super) has_own_spelling: bool,
     pub(super) is_paused: bool,
@@ -77,9 +75,6 @@ pub(super) struct Process {
     pub(super) round: Vec<(Presence, Option<usize>)>,
     /// The position that it asks next.
     pub(super) position: usize,
-    /// Whether it has taken its own address to lead to it, in the last round.
-    pub(super) assumes_own: bool,
-    pub(super) is_old: bool,
     /// Whether a volume was mounted since it read its directory.
     pub(super) has_another_directory: bool,
     pub(super) witness: Witness,
@@ -102,7 +97,6 @@ impl Machine {
             disk: Disk::default(),
             unmounted: None,
             process: None,
-            is_old: false,
             has_own_spelling: false,
             is_paused: false,
             is_cut_off: false,
@@ -141,9 +135,9 @@ impl Machine {
 
     /// Whether its server stops using what it has read from its directory.
     pub(super) fn notices_another_directory(&self) -> bool {
-        self.process.as_ref().is_some_and(|it| {
-            it.has_another_directory && !it.is_old && !planted!(WriteToAReplacedDirectory)
-        })
+        self.process
+            .as_ref()
+            .is_some_and(|it| it.has_another_directory && !planted!(WriteToAReplacedDirectory))
     }
 
     /// What a starting server reads from its disk.
@@ -154,13 +148,9 @@ impl Machine {
         else {
             return Directory::Empty;
         };
-        let mut roster = lagging.as_ref().unwrap_or(&identity.roster).clone();
+        let roster = lagging.as_ref().unwrap_or(&identity.roster).clone();
         if !roster.seats.contains_key(&identity.node) {
             return Directory::Removed(identity.cluster, identity.node);
-        }
-        if self.is_old {
-            // 0.1.5 treats a sole voter like any other member.
-            roster.seats.entry(NodeId(1)).or_default();
         }
         Directory::Member(Identity {
             roster,

@@ -14,7 +14,7 @@ impl Site {
     /// A member looks at one listed address, dials a peer, hears from the leader, and serves a client.
     pub(super) fn take_part(&mut self, machine: usize) -> Verdict {
         let is_sole = self.machines[machine].data().identity.is_sole_voter();
-        if is_sole && !self.machines[machine].process().is_old && self.look_for_a_rival(machine)? {
+        if is_sole && self.look_for_a_rival(machine)? {
             return Ok(());
         }
         self.greet(machine)?;
@@ -148,7 +148,7 @@ impl Site {
         let (address, has_data) = (receiver.address.to_string(), receiver.disk.data.is_some());
         let (roster, process) = (&sender.data().identity.roster, receiver.process_mut());
         match (&process.phase, to) {
-            (Phase::Starting | Phase::Member, Some(to)) if !process.is_old => {
+            (Phase::Starting | Phase::Member, Some(to)) => {
                 self.compare_rosters(to, from)?;
             }
             _ if !has_data => {

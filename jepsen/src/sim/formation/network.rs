@@ -81,9 +81,7 @@ impl Site {
         let to = self.dial(from, address);
         match to.map_or(Presence::Silent, |to| self.presence(to)) {
             Presence::Silent => (Presence::Silent, None),
-            Presence::Member(it) if !asker.is_old && !asker.candidate.trusts(&it) => {
-                (Presence::Silent, None)
-            }
+            Presence::Member(it) if !asker.candidate.trusts(&it) => (Presence::Silent, None),
             presence => (presence, to),
         }
     }
@@ -91,16 +89,11 @@ impl Site {
     /// The response of a machine's server.
     pub(super) fn presence(&self, machine: usize) -> Presence {
         let process = self.machines[machine].process();
-        let mut presence = match process.phase {
+        match process.phase {
             _ if self.machines[machine].notices_another_directory() => Presence::Silent,
             Phase::Starting | Phase::Member => Presence::Member(self.view(machine)),
             _ => process.candidate.presence(),
-        };
-        if let (true, Presence::Member(view)) = (process.is_old, &mut presence) {
-            (view.process, view.list) = (0, Vec::new());
-            view.roster.seats.remove(&NodeId(1));
         }
-        presence
     }
 
     fn view(&self, index: usize) -> View {

@@ -61,12 +61,10 @@ pub(super) enum Fault {
     MisleadAfterARemoval,
     /// Its hosts file gets another entry for its own name.
     OwnName,
-    /// It restarts with 0.1.5, or with the current release.
-    Version,
 }
 
 impl Fault {
-    pub(super) const ALL: [Self; 27] = [
+    pub(super) const ALL: [Self; 26] = [
         Self::Kill,
         Self::Wipe,
         Self::WipeAll,
@@ -93,7 +91,6 @@ impl Fault {
         Self::StaleRecord,
         Self::MisleadAfterARemoval,
         Self::OwnName,
-        Self::Version,
     ];
 
     pub(super) fn makes_records_stale(self) -> bool {
@@ -151,7 +148,6 @@ impl Site {
             Fault::StaleRecord => self.make_stale(index),
             Fault::MisleadAfterARemoval => self.mislead_after_a_removal(index)?,
             Fault::OwnName => self.change_own_name(index),
-            Fault::Version => (machine.is_old, machine.process) = (!machine.is_old, None),
         }
         self.observe();
         Ok(())

@@ -50,14 +50,14 @@ impl Site {
         broken(LIVENESS, format!("{outside:?} have not joined"))
     }
 
-    /// Stops and upgrades all, and corrects their DNS and lists. Returns the machines to start.
+    /// Stops all, and corrects their DNS and lists. Returns the machines to start.
     fn repair(&mut self) -> Vec<usize> {
         self.list = Vec::from_iter(0..MACHINES);
         for index in 0..=TWIN {
             self.mount(index);
             let machine = &mut self.machines[index];
             (machine.process, machine.stale) = (None, None);
-            (machine.is_old, machine.is_paused, machine.is_cut_off) = (false, false, false);
+            (machine.is_paused, machine.is_cut_off) = (false, false);
             machine.has_own_spelling = false;
             if machine.own_name == OwnName::ListensOnLoopback {
                 machine.own_name = OwnName::Loopback;

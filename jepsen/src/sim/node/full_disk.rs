@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use conclave_core::{
-    apply_version::MARKS_SINCE,
     machine::Machine as _,
     replica::AnswerBody,
     space::{EarlyCompaction, Measurement},
@@ -77,14 +76,13 @@ impl Running {
 
     /// Whether this node's disk is down to its reserve, even by a low estimate of its live data.
     fn is_disk_full(&self) -> bool {
-        let (state, status) = (self.replica.state(), self.replica.status());
+        let state = self.replica.state();
         let footprint = state.machine().footprint();
         let live = footprint.payload_bytes + footprint.uncounted_bytes + state.bytes() / 3;
         self.disk_facts
             .capacity_bytes
             .is_some_and(|it| it < live as i64)
             && self.disk_counts()
-            && status.apply_version >= MARKS_SINCE
     }
 
     /// Whether this call has new jobs, which this node's own disk has no room for.

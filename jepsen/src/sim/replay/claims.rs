@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, mem};
 
 use conclave_core::{
-    apply_version::CLAIM_EVENTS_SINCE,
     ids::Revision,
     machine::{Machine as _, Outcome},
     replica::{Answer, AnswerBody, SessionEventBody},
@@ -29,8 +28,6 @@ pub(super) struct Claims {
     /// The session of each wait.
     waits: BTreeMap<Revision, i64>,
     facts: ClaimFacts,
-    /// Whether the rule was in force before the current entry.
-    are_in_force: bool,
 }
 
 impl Claims {
@@ -89,15 +86,7 @@ impl Claims {
                 _ => false,
             };
         }
-        // In the entry of the upgrade, the rule applies to only some of the changes.
-        if !mem::replace(
-            &mut self.are_in_force,
-            state.system().apply_version() >= CLAIM_EVENTS_SINCE,
-        ) {
-            facts.announced.clear();
-            return self.checker.entry(facts, false);
-        }
-        self.checker.entry(facts, true)
+        self.checker.entry(facts)
     }
 
     /// The response to a retry has no jobs, and no new claims.

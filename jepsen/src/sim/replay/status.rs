@@ -96,19 +96,16 @@ impl Status {
         let mut outcomes = applied.outcomes.iter().map(|(_, outcome)| outcome);
         let mut revision = 0;
         for command in &entry.commands {
-            match (&command.body, command.origin.and_then(|_| outcomes.next())) {
-                (Some(Body::RaiseApplyVersion(raise)), _) => {
-                    facts.push((revision, Fact::Upgraded(raise.version)));
+            let outcome = command.origin.and_then(|_| outcomes.next());
+            if let (Some(Body::Machine(bytes)), Some(Outcome::Done(response))) =
+                (&command.body, outcome)
+            {
+                let whole = PrimitiveCommand::decode(bytes.clone()).expect("it was applied");
+                if let Some(Other::Queue(whole)) = whole.other {
+                    revision = revision.max(response.revision);
+                    let effects = self.effects(&whole, response);
+                    facts.extend(effects.into_iter().map(|fact| (revision, fact)));
                 }
-                (Some(Body::Machine(bytes)), Some(Outcome::Done(response))) => {
-                    let whole = PrimitiveCommand::decode(bytes.clone()).expect("it was applied");
-                    if let Some(Other::Queue(whole)) = whole.other {
-                        revision = revision.max(response.revision);
-                        let effects = self.effects(&whole, response);
-                        facts.extend(effects.into_iter().map(|fact| (revision, fact)));
-                    }
-                }
-                _ => {}
             }
         }
         facts.sort_by_key(|(revision, _)| *revision);

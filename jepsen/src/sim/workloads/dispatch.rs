@@ -116,7 +116,7 @@ impl DispatchClient {
             return Some((Operation::JobExtended, report(claim, Report::Extended)));
         }
         self.claims.remove(0);
-        let may_snooze = self.serves == Serves::Tenants && self.queues.is_upgraded;
+        let may_snooze = self.serves == Serves::Tenants;
         if may_snooze && context.rng.chance(60_000) {
             let snooze = Report::SnoozedGroup(context.rng.below(1_500));
             return Some((Operation::GroupSnoozed, report(claim, snooze)));

@@ -51,7 +51,7 @@ impl Operator {
     /// It hurries through this, so that most of a run has authentication.
     fn is_adding_users(&self, context: &SimContext) -> bool {
         let settings = &context.settings;
-        settings.users && !settings.hold_upgrade && self.changes < users::SET_UP_CHANGES
+        settings.users && self.changes < users::SET_UP_CHANGES
     }
 }
 

@@ -245,8 +245,6 @@ impl PlainClient {
                 self.lease.take_if(|_| context.rng.chance(300_000));
                 if let Some(lease) = &mut self.lease {
                     lease.has_retried = true;
-                    // Up to apply version 6, a late withdrawal can still end the grant.
-                    lease.may_unlock_late |= context.settings.hold_upgrade;
                     context.did(Operation::PlainRetried);
                 }
             }

@@ -13,8 +13,6 @@ pub(super) struct QueueList {
     all: &'static [&'static str],
     /// Those of the current take, which each retry names again; empty between takes.
     named: Vec<&'static str>,
-    /// Whether a job has shown that the cluster has apply version 10.
-    pub(super) is_upgraded: bool,
 }
 
 impl QueueList {
@@ -22,7 +20,6 @@ impl QueueList {
         Self {
             all,
             named: Vec::new(),
-            is_upgraded: false,
         }
     }
 
@@ -58,11 +55,7 @@ impl QueueList {
 
     /// One, some or all of the queues, in any order.
     fn choose(&self, rng: &mut Rng) -> Vec<&'static str> {
-        let draws = if self.is_upgraded {
-            2 * self.all.len() - 1
-        } else {
-            1
-        };
+        let draws = 2 * self.all.len() - 1;
         let mut named = Vec::new();
         for _ in 0..draws {
             let name = self.any(rng);
@@ -80,7 +73,6 @@ impl QueueList {
     pub(super) fn took(&mut self, taken: &[Taken], context: &mut SimContext) {
         self.named.clear();
         let jobs = Vec::from_iter(taken.iter().filter_map(|taken| taken.job.as_ref()));
-        self.is_upgraded |= jobs.iter().any(|job| job.progress.is_some());
         if jobs.iter().any(|job| job.queue != jobs[0].queue) {
             context.did(Operation::TakenFromSeveral);
         }

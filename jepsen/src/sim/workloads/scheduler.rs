@@ -1,7 +1,7 @@
 //! The schedule workload: repeatedly declares a schedule, supplies its run times as the leader's
 //! server does, and deletes the jobs that it enqueues.
 
-use conclave_core::{apply_version::APPLY_VERSION, replica::AnswerBody};
+use conclave_core::replica::AnswerBody;
 use conclave_primitives::{
     coordinator,
     queue::{Interval, Query, QueryResult, Which, more_dates},
@@ -79,8 +79,7 @@ fn follow_up(found: QueryResult, context: &mut SimContext) -> Option<Command> {
             ..
         } => {
             let (name, schedule) = schedules.pop()?;
-            let mut more =
-                more_dates(name, &schedule, &Interval(EVERY_MS), date_ms, APPLY_VERSION)?;
+            let mut more = more_dates(name, &schedule, &Interval(EVERY_MS), date_ms)?;
             // Supply few enough that they run out during faults.
             more.dates.truncate(2);
             Some(Command::Dates(more))

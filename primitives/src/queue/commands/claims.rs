@@ -103,7 +103,7 @@ impl Commands<'_, '_> {
             held: take.held,
         });
         if claims.max == 0 {
-            return Err(Rejection::TooManyJobs.into());
+            return Err(Rejection::TooManyJobs);
         }
         let is_try = take.wait_ms == Some(0);
         let index = self.index;
@@ -124,7 +124,7 @@ impl Commands<'_, '_> {
             )));
         }
         if is_crowded || !self.has_space_for_wait(&take) {
-            return Err(Rejection::TooManyWaits.into());
+            return Err(Rejection::TooManyWaits);
         }
         let key = stored::wait_key(self.context.records.revision());
         let now = self.context.now();

@@ -90,7 +90,7 @@ impl Commands<'_, '_> {
         } else if stale.is_empty() {
             Reply::Numbers(self.put_after(&followed, jobs, &mut growth)?)
         } else {
-            return Err(Rejection::StaleClaims(stale).into());
+            return Err(Rejection::StaleClaims(stale));
         };
         if growth.adds_nothing() {
             self.context.gives_back();
@@ -200,8 +200,8 @@ impl Commands<'_, '_> {
         Ok(())
     }
 
-    /// Releases a job, or snoozes it. Only a delay shows that it has run: the Python
-    /// and Java workers of 0.1.4 give back a suspect that they have not started with a snooze of 0.
+    /// Releases a job, or snoozes it. Only a delay shows that it has run, so a snooze of 0 is not
+    /// counted.
     fn give_back(&mut self, snooze: JobSnooze, growth: &mut Growth) -> Reported {
         let (number, mut state, _) = self.claimed(snooze.claim)?;
         let snooze_ms = snooze_ms(snooze.delay_ms, snooze.group);

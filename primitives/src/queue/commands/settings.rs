@@ -100,7 +100,7 @@ impl Commands<'_, '_> {
         let mut settings = merged(configure.settings.unwrap_or_default(), before);
         let policy = settings.policy.unwrap_or_default();
         if (1..or(settings.backoff_ms(), BACKOFF_MS)).contains(&policy.backoff_ms_max()) {
-            return Err(Rejection::BackoffAboveMax.into());
+            return Err(Rejection::BackoffAboveMax);
         }
         check_settings(queue, &settings)?;
         let index = self.index.queue(queue);

@@ -1,12 +1,7 @@
 //! Tests of takes that name several queues.
 
-use conclave_core::{
-    apply_version::SEVERAL_QUEUES_SINCE,
-    ids::SessionId,
-    limits,
-    machine::{Machine as _, Outcome},
-};
-use conclave_primitives::{Coordinator, coordinator, queue::Rejection};
+use conclave_core::{apply_version::APPLY_VERSION_SERVED_MIN, ids::SessionId, limits};
+use conclave_primitives::{coordinator, queue::Rejection};
 use conclave_proto::internal::{
     GroupRate, NewJob, Queue, QueueCommand, QueueConfigure, QueueOrdering, QueuePolicy, QueuePut,
     QueueTake, command::Body, queue_command::Command,
@@ -77,7 +72,7 @@ impl Driver {
 
 #[test]
 fn each_queue_serves_its_oldest_wait_and_a_wait_is_served_once() {
-    let mut driver = Driver::at_version(SEVERAL_QUEUES_SINCE);
+    let mut driver = Driver::at_version(APPLY_VERSION_SERVED_MIN);
     for queues in [&["b"][..], &["a", "b", "c"], &["c"]] {
         assert_eq!(driver.claim_for(NOBODY, wait_in(queues)), []);
     }
@@ -89,7 +84,7 @@ fn each_queue_serves_its_oldest_wait_and_a_wait_is_served_once() {
 
 #[test]
 fn a_queue_at_its_rate_does_not_keep_a_wait_from_the_others() {
-    let mut driver = Driver::at_version(SEVERAL_QUEUES_SINCE);
+    let mut driver = Driver::at_version(APPLY_VERSION_SERVED_MIN);
     let policy = QueuePolicy {
         rate_max: Some(1),
         ..QueuePolicy::default()
@@ -107,7 +102,7 @@ fn a_queue_at_its_rate_does_not_keep_a_wait_from_the_others() {
 
 #[test]
 fn a_repeated_name_claims_no_job_twice() {
-    let mut driver = Driver::at_version(SEVERAL_QUEUES_SINCE);
+    let mut driver = Driver::at_version(APPLY_VERSION_SERVED_MIN);
     let session = driver.session();
     driver.claim_for(session, wait_in(&["a", "a"]));
     driver.expire(session);
@@ -118,7 +113,7 @@ fn a_repeated_name_claims_no_job_twice() {
 
 #[test]
 fn one_crowded_queue_rejects_the_wait_but_not_the_jobs_of_another() {
-    let mut driver = Driver::at_version(SEVERAL_QUEUES_SINCE);
+    let mut driver = Driver::at_version(APPLY_VERSION_SERVED_MIN);
     driver.run_all(vec![body(wait_in(&["b"])); limits::QUEUE_WAITS_MAX]);
     let rejected = driver.queue(Command::Take(wait_in(&QUEUES)));
     assert_eq!(rejected, Err(Rejection::TooManyWaits));
@@ -129,7 +124,7 @@ fn one_crowded_queue_rejects_the_wait_but_not_the_jobs_of_another() {
 #[test]
 fn the_queues_that_waits_create_count_once_towards_their_space() {
     let admitted = |prefix: fn(usize) -> usize| {
-        let mut driver = Driver::at_version(SEVERAL_QUEUES_SINCE);
+        let mut driver = Driver::at_version(APPLY_VERSION_SERVED_MIN);
         driver.quota_bytes = 1 << 20;
         driver.run_all((0..100).map(|at| body(wait_in(&hundred_queues(prefix(at))))));
         driver.state.records().scan(b"job-wait/").count()
@@ -141,7 +136,7 @@ fn the_queues_that_waits_create_count_once_towards_their_space() {
 #[test]
 fn one_entry_ends_only_some_waits_for_many_queues() {
     const WORKERS: usize = 400;
-    let mut driver = Driver::at_version(SEVERAL_QUEUES_SINCE);
+    let mut driver = Driver::at_version(APPLY_VERSION_SERVED_MIN);
     let wait = QueueTake {
         max: 1,
         ..wait_in(&hundred_queues(0))
@@ -151,18 +146,6 @@ fn one_entry_ends_only_some_waits_for_many_queues() {
     assert!((1..WORKERS / 2).contains(&first), "{first}");
     let later: usize = (0..9).map(|_| driver.pass(1).resolved.len()).sum();
     assert_eq!(first + later, WORKERS);
-}
-
-#[test]
-fn several_queues_wait_for_the_upgrade() {
-    let mut driver = Driver::at_version(SEVERAL_QUEUES_SINCE);
-    let outcome = driver.run(body(wait_in(&QUEUES))).outcome;
-    assert!(matches!(outcome, Outcome::Waiting(_)));
-    let command = coordinator::Command::from(QueueCommand {
-        command: Some(Command::Take(wait_in(&QUEUES))),
-        ..QueueCommand::default()
-    });
-    assert_eq!(Coordinator::known_since(&command.into()), 10);
 }
 
 /// Queues with their jobs, some of which have lost workers.
@@ -176,7 +159,7 @@ struct Backlog {
 
 impl Backlog {
     fn build(&self) -> (Driver, SessionId) {
-        let mut driver = Driver::at_version(SEVERAL_QUEUES_SINCE);
+        let mut driver = Driver::at_version(APPLY_VERSION_SERVED_MIN);
         for (queue, settings) in QUEUES.into_iter().zip(self.settings) {
             driver.set(queue, settings);
         }

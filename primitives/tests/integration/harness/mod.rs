@@ -116,9 +116,7 @@ impl Driver {
         });
         match self.run_after(before, None, body).outcome.map(|it| it.body) {
             Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply)))) => Ok(reply),
-            Outcome::Done(AnswerBody::Machine(Err(coordinator::Rejection::Queue(why)))) => {
-                Err(why.into())
-            }
+            Outcome::Done(AnswerBody::Machine(Err(coordinator::Rejection::Queue(why)))) => Err(why),
             other => panic!("no answer of a queue: {other:?}"),
         }
     }
@@ -302,8 +300,8 @@ pub(crate) fn lock_result(
     result: Result<coordinator::Reply, coordinator::Rejection>,
 ) -> Result<Reply, Rejection> {
     match result {
-        Ok(coordinator::Reply::Contention(reply)) => Ok(reply.into()),
-        Err(coordinator::Rejection::Contention(rejection)) => Err(rejection.into()),
+        Ok(coordinator::Reply::Contention(reply)) => Ok(reply),
+        Err(coordinator::Rejection::Contention(rejection)) => Err(rejection),
         other => panic!("no answer of a lock: {other:?}"),
     }
 }
@@ -311,7 +309,7 @@ pub(crate) fn lock_result(
 /// Unwraps a lock or election event.
 pub(crate) fn lock_event(event: coordinator::Event) -> Event {
     match event {
-        coordinator::Event::Contention(event) => event.into(),
+        coordinator::Event::Contention(event) => event,
         other => panic!("no event of a lock: {other:?}"),
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::GROUP_LIMITS_SINCE,
+    apply_version::APPLY_VERSION_SERVED_MIN,
     ids::SessionId,
     keyspace::KeyRange,
     machine::{Machine as _, Outcome},
@@ -542,7 +542,7 @@ proptest! {
         is_fair: bool,
         actions in prop::collection::vec(action_with_group_limits(), 1..120),
     ) {
-        let mut world = World::new(GROUP_LIMITS_SINCE, settings, is_fair);
+        let mut world = World::new(APPLY_VERSION_SERVED_MIN, settings, is_fair);
         for action in actions {
             world.step(action);
         }

@@ -1,14 +1,11 @@
 //! Tests the rules of apply version 7 at sizes that the model does not reach, and that version 6
 //! keeps its own.
 
-use conclave_core::{limits, machine::Machine as _};
-use conclave_primitives::{
-    coordinator,
-    queue::{Conflict, Numbers, Reply},
-};
+use conclave_core::limits;
+use conclave_primitives::queue::{Conflict, Numbers, Reply};
 use conclave_proto::internal::{
-    JobResult, NewJob, Queue, QueueCommand, QueueDelete, QueueFinish, QueueOrdering, QueuePurge,
-    QueueRedrive, QueueReschedule, queue_command::Command,
+    JobResult, NewJob, Queue, QueueDelete, QueueFinish, QueueOrdering, QueuePurge, QueueRedrive,
+    QueueReschedule, queue_command::Command,
 };
 
 use super::{
@@ -202,14 +199,4 @@ fn the_new_options_have_conflicts_and_wait_for_the_upgrade() {
     assert_eq!(found, Conflict::HaltWithUnordered);
     let found = conflict(&mut driver, put([lenient(&[])]));
     assert_eq!(found, Conflict::EvenIfFailedWithoutAfter);
-
-    let commands = [unordered(true), put([lenient(&["a"])]), unordered(false)];
-    let versions = commands.map(|command| {
-        let command = coordinator::Command::from(QueueCommand {
-            command: Some(command),
-            ..QueueCommand::default()
-        });
-        coordinator::Coordinator::known_since(&command.into())
-    });
-    assert_eq!(versions, [7, 7, 6]);
 }

@@ -1,6 +1,6 @@
 //! Pipelines and cycles without room.
 
-use conclave_core::apply_version::GROUP_LIMITS_SINCE;
+use conclave_core::apply_version::APPLY_VERSION_SERVED_MIN;
 use conclave_proto::internal::{GroupRate, Marks, QueueDisk, queue_disk::Bound};
 
 use super::*;
@@ -149,7 +149,7 @@ fn beyond_its_mark_a_follow_up_job_may_gain_labels() {
 
 /// A full cluster in which each job of `first` has a group, and groups in `limited` have a rate.
 fn full_with_a_group_rate(limited: &str) -> (Driver, usize) {
-    let mut driver = Driver::at_version(GROUP_LIMITS_SINCE);
+    let mut driver = Driver::at_version(APPLY_VERSION_SERVED_MIN);
     driver.quota_bytes = QUOTA;
     let settings = Some(Queue {
         group_rate: Some(GroupRate {

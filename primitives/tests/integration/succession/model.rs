@@ -309,10 +309,7 @@ impl Model {
         let ended = ended.find(|it| Some(&it.place) == winner.wait.as_ref());
         let (key, token) = (leader.key, leader.term);
         let granted = lock_result(ended.expect("its wait ends").result.clone());
-        assert_eq!(
-            granted.map(Reply::from),
-            Ok(Reply::Granted { key, token }.into())
-        );
+        assert_eq!(granted, Ok(Reply::Granted { key, token }));
         self.term = Some(Term {
             leader: winner,
             token,

@@ -167,7 +167,7 @@ pub(super) async fn authenticate(
         let (_, now) = read(etcd).await?;
         let since = now.users().get(&name).map(|user| user.password_revision);
         if now.key() == auth.key() && since == Some(user.password_revision) {
-            let token = logins.token(&auth, &name, etcd.handle.status().apply_version);
+            let token = logins.token(&auth, &name);
             return Ok(AuthenticateResponse { header, token });
         }
     }

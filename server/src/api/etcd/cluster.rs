@@ -163,15 +163,11 @@ async fn change(etcd: &Etcd, node: u64, change: Change) -> Result<Arc<Roster>, E
             Ok(AnswerBody::Members(Ok(membership))) => return Ok(membership),
             Ok(AnswerBody::Members(Err(why))) => Error::Members(why),
             Ok(_) => ApiError::Internal("Cluster").into(),
-            Err(Error::Api(ApiError::Failed(Failure::NotAgreed) | ApiError::NotRun(_))) => {
-                Error::MembersTooOld
-            }
             Err(error) => error,
         };
         let may_pass = matches!(
             error,
-            Error::MembersTooOld
-                | Error::Members(Unchanged::Busy | Unchanged::NotInSync | Unchanged::NoMajority)
+            Error::Members(Unchanged::Busy | Unchanged::NotInSync | Unchanged::NoMajority)
         );
         if !may_pass || Instant::now() >= until {
             return Err(error);

@@ -41,7 +41,7 @@ pub(crate) async fn grant_all(etcd: Etcd, mut applications: mpsc::Receiver<Appli
 }
 
 async fn grant(etcd: &Etcd, request: SeatRequest, is_certified: bool) -> Result<(), String> {
-    if !etcd.handle.knows_users() {
+    if !etcd.handle.takes_calls() {
         return Err(explain(ApiError::CatchingUp.into()));
     }
     let identity = if is_certified {

@@ -47,8 +47,6 @@ pub(crate) enum Error {
     InvalidMemberUrls,
     /// A member can have only one peer URL. Not an etcd error.
     SeveralPeerUrls,
-    /// Some member may not support membership changes. Not an etcd error.
-    MembersTooOld,
     /// Only the leader can do this.
     NotLeader,
     /// Leadership cannot be moved to this member.
@@ -229,7 +227,6 @@ impl Error {
                 Code::InvalidArgument,
                 "etcdserver: a member has exactly one peer URL",
             ),
-            Self::MembersTooOld => UPGRADE_UNFINISHED,
             Self::NotLeader => (Code::FailedPrecondition, "etcdserver: not leader"),
             Self::BadTransferee => (
                 Code::FailedPrecondition,

@@ -115,7 +115,7 @@ impl Check {
     async fn run(self, context: &ServiceContext) -> Result<(), String> {
         match self {
             Self::None => Ok(()),
-            Self::HasState if !context.handle.knows_users() => {
+            Self::HasState if !context.handle.takes_calls() => {
                 Err(ApiError::CatchingUp.to_string())
             }
             Self::HasState if context.handle.status().is_behind => Err(

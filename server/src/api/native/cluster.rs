@@ -200,7 +200,7 @@ fn describe(context: &ServiceContext, member: &Member, status: &NodeStatus) -> v
     let version = if member.id == context.settings.topology.own().id {
         Some(env!("CARGO_PKG_VERSION").to_owned())
     } else {
-        context.peers.version_of(member.id, apply_version_max)
+        context.peers.version_of(member.id)
     };
     let published = status.members.iter().find(|(id, _, _)| *id == member.id);
     v1::Member {

@@ -4,7 +4,7 @@ mod transfer;
 
 use std::sync::Arc;
 
-use conclave_core::{apply_version::BENCH_SINCE, ids::SessionId};
+use conclave_core::ids::SessionId;
 use conclave_primitives::{
     contention::{Query, QueryResult, Reply, observer::Observation},
     name::contender_key,
@@ -150,7 +150,7 @@ pub(crate) async fn resign(
         failed,
     } = request;
     let command = Command::ElectResign(ElectResign {
-        failed: failed && context.handle.status().apply_version >= BENCH_SINCE,
+        failed,
         name,
         session_id,
         owner,

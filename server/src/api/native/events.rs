@@ -409,7 +409,7 @@ mod tests {
         let reason = contention::LossReason::KeyDeleted;
         let grant = grant(2);
         let lost = contention::Event::GrantLost { grant, reason };
-        let body = SessionEventBody::Machine(coordinator::Event::Contention(lost.into()));
+        let body = SessionEventBody::Machine(coordinator::Event::Contention(lost));
         SessionEvent {
             session: SESSION,
             revision,

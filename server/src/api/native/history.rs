@@ -8,7 +8,6 @@ use std::{cmp::Reverse, sync::Arc};
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::HISTORY_SINCE,
     auth::{Auth, Caller, Denied},
     history::{Event, Events, Holder, Restore, Subject, limit_fields},
     limits,
@@ -41,7 +40,6 @@ service! {
 struct Copied {
     events: Events,
     auth: Arc<Auth>,
-    is_recording: bool,
     /// The matching current grants.
     held: Vec<Event>,
     has_more_grants: bool,
@@ -73,7 +71,6 @@ fn copy(machine: &Coordinator, view: View<'_>, filter: &Filter, caller: &Caller)
     Copied {
         events: view.system.history().events().clone(),
         auth: Arc::clone(view.system.auth()),
-        is_recording: view.system.apply_version() >= HISTORY_SINCE,
         held,
         has_more_grants,
         queue: machine
@@ -97,11 +94,7 @@ async fn search(
     let restores = events.restores();
     let found = newest_matches(&events, &filter, visible).await;
     let (page, next) = page(found, filter.limit, &restores);
-    let dropped_ms = if copied.is_recording {
-        filter.complete_since_ms(&events)
-    } else {
-        now_ms()
-    };
+    let dropped_ms = filter.complete_since_ms(&events);
     let gaps = gaps::all(dropped_ms, &restores);
     let current = held.into_iter().map(|it| public(it, &restores));
     Ok(v1::ListHistoryResponse {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use conclave_core::{apply_version::PARTIES_SINCE, ids::SessionId, limits};
+use conclave_core::{ids::SessionId, limits};
 use conclave_primitives::{
     contention::{Detailed, Details, Query, QueryResult, Reply},
     coordinator,
@@ -47,7 +47,8 @@ pub(crate) async fn acquire(
     request: v1::AcquireRequest,
 ) -> Result<v1::AcquireResponse, ApiError> {
     validate::contender(&request.name, request.session_id, &request.owner)?;
-    let party = party(context, request.party)?;
+    validate::party(&request.party)?;
+    let party = request.party;
     validate::lock_delay(request.lock_delay_ms)?;
     validate::minimum_hold(request.at_least_ms, request.wait_ms)?;
     let number = validate::number(request.number)?;
@@ -85,7 +86,8 @@ pub(crate) async fn acquire_set(
     validate::contender(&locks[0].name, request.session_id, &request.owner)?;
     validate::lock_delay(request.lock_delay_ms)?;
     let number = validate::number(request.number)?;
-    let party = party(context, request.party)?;
+    validate::party(&request.party)?;
+    let party = request.party;
     let acquirer = Acquirer::new(&locks[0].name, request.session_id, &request.owner, &number)?;
     let names = Vec::from_iter(locks.iter().map(|lock| lock.name.clone()));
     let command = |tag| {
@@ -103,13 +105,6 @@ pub(crate) async fn acquire_set(
     };
     let outcome = acquirer.run(context, command).await;
     blocking_key::explain(context, names, outcome).await
-}
-
-/// The party to store. It only serves the deadlock report, so an unfinished upgrade drops it.
-fn party(context: &ServiceContext, party: String) -> Result<String, Invalid> {
-    validate::party(&party)?;
-    let is_stored = !party.is_empty() && context.handle.status().apply_version >= PARTIES_SINCE;
-    Ok(if is_stored { party } else { String::new() })
 }
 
 fn set_of_one(command: LockAcquire, party: String) -> LockAcquireSet {

@@ -16,10 +16,7 @@ mod work;
 
 use std::sync::Arc;
 
-use conclave_core::{
-    apply_version::{GROUP_LIMITS_SINCE, SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE},
-    replica::Failure,
-};
+use conclave_core::replica::Failure;
 use conclave_primitives::{
     coordinator::{self, Guarded, Reply},
     queue::{JobInfo, Numbers, Query, QueryResult, Reply as QueueReply, Taken},
@@ -91,9 +88,9 @@ service! {
         wait(WaitJobRequest) -> WaitJobResponse: QueueWait,
         wait_claim(WaitClaimRequest) -> WaitClaimResponse: QueueWaitClaim,
         wait_claims(WaitClaimsRequest) -> WaitClaimsResponse: QueueWaitClaims,
-        submit(PutJobsRequest) -> PutJobsResponse: QueueSubmit,
-        complete(FinishJobsRequest) -> FinishJobsResponse: QueueComplete,
-        declare(ScheduleJobRequest) -> ScheduleJobResponse: QueueDeclare,
+        submit(PutJobsRequest) -> PutJobsResponse: QueuePut,
+        complete(FinishJobsRequest) -> FinishJobsResponse: QueueFinish,
+        declare(ScheduleJobRequest) -> ScheduleJobResponse: QueueSchedule,
         show_batch(ShowBatchRequest) -> ShowBatchResponse: QueueShowBatch,
         find(FindJobsRequest) -> FindJobsResponse: QueueFind,
         run_schedule(RunScheduleRequest) -> RunScheduleResponse: QueueRunSchedule,
@@ -208,7 +205,6 @@ async fn take_for(
         number: request.number,
         guard: None,
     };
-    let version = held.map_or(0, |_| context.handle.status().apply_version);
     let take = QueueTake {
         queue: queue.clone(),
         more_queues: more_queues.clone(),
@@ -216,8 +212,8 @@ async fn take_for(
         wait_ms,
         timeout_ms,
         tag: 0,
-        has_suspect: suspect_ended.is_some() && version == SUSPECTS_SINCE,
-        held: held.filter(|_| version >= SUSPECT_LIMITS_SINCE),
+        has_suspect: false,
+        held,
     };
     context.budget.admit_command().await?;
     let (header, reply) = match number {
@@ -288,12 +284,6 @@ pub(crate) async fn finish(
     };
     let updates = std::mem::take(&mut request.progress);
     let mut finish = reports(request)?;
-    if finish.snoozes.iter().any(|snooze| snooze.group)
-        && context.handle.status().apply_version < GROUP_LIMITS_SINCE
-    {
-        // Workers must go on during an upgrade, so these become ordinary snoozes.
-        finish.snoozes.iter_mut().for_each(|it| it.group = false);
-    }
     let mut progress_dropped = progress::add(context, &mut finish, updates)?;
     // The report goes ahead even if no room comes, since a worker may take `OVERLOADED` for a failure
     // of its job.

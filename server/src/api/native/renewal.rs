@@ -32,8 +32,8 @@ tokio::task_local! {
     pub(super) static WANTS_EVENTS: bool;
 }
 
-/// Whether the client has asked for `attached`. Older clients would ignore it, so their renewals
-/// must not depend on the read that it needs.
+/// Whether the client has asked for `attached`. The renewals of a client that ignores it must not
+/// depend on the read that it needs.
 pub(super) fn wants_events<T>(request: &Request<T>) -> bool {
     request
         .metadata()

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use conclave_core::{
-    apply_version::CLIENT_ADDRESSES_SINCE,
     ids::SessionId,
     limits,
     replica::{AnswerBody, Query},
@@ -74,11 +73,7 @@ pub(crate) async fn open(
         secret,
         ..
     } = request;
-    metadata.remove(ADDRESS_KEY);
-    // An older member would show the address as metadata.
-    if context.handle.status().apply_version >= CLIENT_ADDRESSES_SINCE {
-        metadata.insert(ADDRESS_KEY.to_owned(), caller::address().to_string());
-    }
+    metadata.insert(ADDRESS_KEY.to_owned(), caller::address().to_string());
     let response = context
         .command(Body::OpenSession(OpenSession {
             ttl_ms,

@@ -46,6 +46,7 @@ impl Options {
     }
 
     /// Like [`Options::validate`], but members from the data directory override `initial_` options.
+    #[expect(clippy::too_many_lines, reason = "it has a line for each setting")]
     pub(crate) fn validate_with(
         &self,
         recorded: Option<Topology>,

@@ -75,7 +75,7 @@ fn no_cluster(silent: &[usize], local: &LocalState, round: &Round) -> String {
     let describe = |positions: &[usize]| {
         Vec::from_iter(positions.iter().map(|at| silence(*at, local, round))).join(", ")
     };
-    let is_unrelated = |at: &usize| matches!(round.details[*at], Err(Silence::Unrelated(_)));
+    let is_unrelated = |at: &usize| matches!(round.silences[*at], Some(Silence::Unrelated(_)));
     let (unrelated, absent): (Vec<_>, Vec<_>) = silent.iter().copied().partition(is_unrelated);
     if unrelated.is_empty() {
         return format!(
@@ -194,9 +194,9 @@ fn own_address(local: &LocalState, round: &Round) -> String {
 
 fn silence(position: usize, local: &LocalState, round: &Round) -> String {
     let (name, url) = &local.list[position];
-    match &round.details[position] {
-        Err(reason) => format!("{name} ({url}: {reason})"),
-        Ok(_) => format!("{name} ({url})"),
+    match &round.silences[position] {
+        Some(reason) => format!("{name} ({url}: {reason})"),
+        None => format!("{name} ({url})"),
     }
 }
 

@@ -264,11 +264,11 @@ impl<'a> Applicant<'a> {
         process: u64,
     ) -> Result<(), String> {
         self.check_room()?;
-        let grantors = round.grantors(cluster);
+        let grantors = Vec::from_iter(round.members_of(cluster).filter(|it| it.1.has_leader()));
         let is_learner = self.is_learner(cluster, request)?;
         // Chosen at random, so that one unhealthy member cannot block every attempt.
         let Some(chosen) = (random() as usize).checked_rem(grantors.len()) else {
-            return self.request_as_client(round, request, is_learner).await;
+            return Err("no member knows a leader".to_owned());
         };
         let (position, view) = grantors[chosen];
         let (grantor, url) = &self.local.list[position];
@@ -297,36 +297,5 @@ impl<'a> Applicant<'a> {
         })?;
         tracing::info!(through = grantor, "{done}");
         Ok(())
-    }
-
-    async fn request_as_client(
-        &self,
-        round: &Round,
-        request: Request,
-        is_learner: bool,
-    ) -> Result<(), String> {
-        let own = self.local.own();
-        let remedy = match (request, self.plan.add_as_client.clone()) {
-            (Request::Vacate { node, .. }, _) => format!(
-                "make sure that {} leads to this machine, and run `conclave member remove {node}`",
-                own.peer_url
-            ),
-            (Request::Add, Some(add)) if !is_learner && !round.assumes_own => {
-                let mut options = self.local.options.clone();
-                options.initial_cluster.clone_from(&self.plan.members);
-                let added = task::spawn_blocking(move || add(options)).await;
-                return added.map_err(|error| error.to_string())?;
-            }
-            (Request::Add, _) => format!(
-                "run `conclave member add {} --peer-urls {}{}`",
-                own.name,
-                own.peer_url,
-                if is_learner { " --learner" } else { "" }
-            ),
-        };
-        Err(format!(
-            "only members of an earlier release could grant this server a seat; upgrade one of \
-             them, or {remedy}"
-        ))
     }
 }

@@ -95,8 +95,7 @@ async fn find(settings: &Settings, plan: &Plan) -> Result<Newest, String> {
         Some(location) => blocking(move || source::newest(&location)).await,
         None => Ok(Newest::Unmatched(Vec::new())),
     };
-    let expects_data =
-        settings.cluster_state == ClusterState::Existing || plan.add_as_client.is_some();
+    let expects_data = settings.cluster_state == ClusterState::Existing || plan.must_join;
     match found {
         Err(error) => Err(format!(
             "all listed servers are empty, but --restore-from cannot be read: {error}; repair \

@@ -17,10 +17,8 @@ pub(super) const RESUME_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Round {
     pub(super) found: Vec<Presence>,
-    /// Why each server is silent, or else whether it understands membership requests.
-    pub(super) details: Vec<Result<bool, Silence>>,
-    /// Whether this server merely assumes that its address leads the others to it.
-    pub(super) assumes_own: bool,
+    /// Why each server is silent, if it is.
+    pub(super) silences: Vec<Option<Silence>>,
 }
 
 /// Why a server counts as silent.
@@ -43,25 +41,21 @@ impl Round {
         let asked = urls.map(|url| time::timeout(within, membership::ask(dialler, url)));
         let responses = join_all(asked).await;
         let judged = responses.into_iter().map(|response| match response {
-            Ok(Ok((Presence::Member(view), _))) if !lobby.candidate().trusts(&view) => {
-                (Presence::Silent, Err(Silence::Unrelated(view.cluster)))
+            Ok(Ok(Presence::Member(view))) if !lobby.candidate().trusts(&view) => {
+                (Presence::Silent, Some(Silence::Unrelated(view.cluster)))
             }
-            Ok(Ok((presence, understands_requests))) => (presence, Ok(understands_requests)),
+            Ok(Ok(presence)) => (presence, None),
             Ok(Err(error)) => (
                 Presence::Silent,
-                Err(Silence::Unreachable(error.to_string())),
+                Some(Silence::Unreachable(error.to_string())),
             ),
             Err(_) => (
                 Presence::Silent,
-                Err(Silence::Unreachable("timed out".to_owned())),
+                Some(Silence::Unreachable("timed out".to_owned())),
             ),
         });
-        let (found, details) = judged.unzip();
-        Self {
-            found,
-            details,
-            assumes_own: false,
-        }
+        let (found, silences) = judged.unzip();
+        Self { found, silences }
     }
 
     /// Whether members respond, but no voter among them reports a leader.
@@ -77,7 +71,6 @@ impl Round {
 
     /// Takes this server to be at a position, unless another one has responded there.
     pub(super) fn assume_own(&mut self, position: usize, own: Presence) {
-        self.assumes_own = true;
         if self.found[position] == Presence::Silent {
             self.found[position] = own;
         }
@@ -90,18 +83,5 @@ impl Round {
             Presence::Member(view) if view.cluster == cluster => Some((position, view)),
             _ => None,
         })
-    }
-
-    /// The members of a cluster that this server may send a membership request to. A member of
-    /// 0.1.5 would remove a healthy successor of this server, so it is asked only if there is no
-    /// other, and the address is known to lead here.
-    pub(super) fn grantors(&self, cluster: u64) -> Vec<(usize, &View)> {
-        let grants =
-            |(at, view): &(usize, &View)| view.has_leader() && self.details[*at] == Ok(true);
-        let mut grantors = Vec::from_iter(self.members_of(cluster).filter(grants));
-        if self.assumes_own || grantors.iter().any(|it| it.1.confirms_requests()) {
-            grantors.retain(|it| it.1.confirms_requests());
-        }
-        grantors
     }
 }

@@ -1,7 +1,5 @@
 //! `conclave serve --members`: a server that founds or joins its cluster by itself.
 
-use std::sync::Arc;
-
 use clap::Args;
 use conclave_server::{
     options::Options,
@@ -12,13 +10,12 @@ use conclave_server::{
     },
 };
 
-use super::{ServeArgs, exit_codes::Retry, first_start};
+use super::{ServeArgs, exit_codes::Retry};
 use crate::common::{
     allocator,
     connect::login,
     failure::{Failure, USAGE},
     global::Global,
-    runtime,
 };
 
 #[derive(Clone, Debug, Args)]
@@ -49,7 +46,7 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<(), Failure> {
     if args.discovery.is_given() || args.srv.domain().is_some() {
         tracing::warn!("ignoring the discovery settings, since --members is set");
     }
-    let plan = plan(&args, global)?;
+    let plan = plan(&args, &global)?;
     allocator::purge_in_background();
     let exit_to_retry = args.exit_to_retry;
     let options = Options::from(args);
@@ -64,9 +61,9 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<(), Failure> {
     })
 }
 
-fn plan(args: &ServeArgs, global: Global) -> Result<Plan, Failure> {
+fn plan(args: &ServeArgs, global: &Global) -> Result<Plan, Failure> {
     let given = args.formation.clone();
-    let mut plan = Plan {
+    let plan = Plan {
         members: given.members,
         restore_from: given.restore_from,
         is_strict: given.restore_strict,
@@ -74,7 +71,7 @@ fn plan(args: &ServeArgs, global: Global) -> Result<Plan, Failure> {
         creates_root: given.create_root,
         login: login(&global.access)
             .and_then(|(user, password)| Some((user.to_owned(), password?))),
-        add_as_client: None,
+        must_join: !args.join.is_empty(),
     };
     let is_root =
         |(user, password): &(String, String)| user == "root" && (1..=72).contains(&password.len());
@@ -82,18 +79,6 @@ fn plan(args: &ServeArgs, global: Global) -> Result<Plan, Failure> {
         let message =
             "--create-root needs CONCLAVE_USER=root, and a CONCLAVE_PASSWORD of 1 to 72 bytes";
         return Err(Failure::new(USAGE, message));
-    }
-    if !args.join.is_empty() {
-        let cluster = Global {
-            endpoints: args.join.clone(),
-            ..global
-        };
-        plan.add_as_client = Some(Arc::new(move |mut options| {
-            let added = runtime::run(first_start::join(&mut options, &cluster));
-            added
-                .map(drop)
-                .map_err(|it| format!("--join has failed: {}", it.message))
-        }));
     }
     Ok(plan)
 }

@@ -4,7 +4,7 @@ use conclave_core::replica::AnswerBody;
 use conclave_primitives::{coordinator, queue::Reply as QueueReply};
 use conclave_proto::internal::{
     Queue, QueueConfigure, QueueDelete, QueuePolicy, QueuePut, QueueRedrive, QueueReschedule,
-    RaiseApplyVersion, command::Body, queue_command::Command,
+    queue_command::Command,
 };
 
 use super::{QUEUE, new_job};
@@ -12,7 +12,7 @@ use crate::{
     checkers::job_status::{ATTEMPT_TIMEOUT_MS, BACKOFF_MS, BACKOFF_MS_MAX},
     rng::Rng,
     sim::{
-        context::{CallBody, CallInfo, Reply, SimContext},
+        context::{CallInfo, Reply, SimContext},
         link::Pending,
         workloads::{
             limited::{command, handle_response},
@@ -24,9 +24,6 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct StatusProducer {
     pace: Pace<()>,
-    /// The apply version that the cluster has yet to reach. Members that hold the upgrade stay at
-    /// the version in force, so from then on they stand for the release that had it.
-    first_version: Option<u32>,
     is_set_up: bool,
     /// The job that it has last enqueued or changed.
     latest: u64,
@@ -36,7 +33,6 @@ impl StatusProducer {
     pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
         Self {
             pace: Pace::new(actor, context),
-            first_version: context.settings.held_version,
             is_set_up: false,
             latest: 0,
         }
@@ -103,27 +99,22 @@ impl Paced for StatusProducer {
 
     fn begin(&mut self, context: &mut SimContext) {
         self.pace.maybe_switch_server(context);
-        let body = match self.first_version {
-            Some(version) => {
-                CallBody::Command(Body::RaiseApplyVersion(RaiseApplyVersion { version }))
-            }
-            None if self.is_set_up => command(self.choose(&mut context.rng)),
-            None => command(set_up()),
+        let body = if self.is_set_up {
+            command(self.choose(&mut context.rng))
+        } else {
+            command(set_up())
         };
         self.pace.call(body, CallInfo::Meddling, (), context);
     }
 
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {
         let idle_us = context.rng.between(20_000, 200_000);
-        match handle_response(&mut self.pace, reply, idle_us, context) {
-            Some((_, AnswerBody::Done)) => self.first_version = None,
-            Some((_, AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply))))) => {
-                self.is_set_up = true;
-                if let QueueReply::Numbers(numbers) = reply {
-                    self.latest = numbers.all.first().copied().unwrap_or(0);
-                }
+        let response = handle_response(&mut self.pace, reply, idle_us, context);
+        if let Some((_, AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply))))) = response {
+            self.is_set_up = true;
+            if let QueueReply::Numbers(numbers) = reply {
+                self.latest = numbers.all.first().copied().unwrap_or(0);
             }
-            _ => {}
         }
     }
 }

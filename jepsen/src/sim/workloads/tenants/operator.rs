@@ -1,16 +1,14 @@
 //! Changes the group rates of the queues, and pauses, resumes and limits their groups.
 
-use conclave_core::replica::AnswerBody;
 use conclave_proto::internal::{
-    GroupRate, Queue, QueueConfigure, QueueConfigureGroup, RaiseApplyVersion, command::Body,
-    queue_command::Command,
+    GroupRate, Queue, QueueConfigure, QueueConfigureGroup, queue_command::Command,
 };
 
 use super::{GROUPS, QUEUES, any};
 use crate::{
     rng::Rng,
     sim::{
-        context::{CallBody, CallInfo, Reply, SimContext},
+        context::{CallInfo, Reply, SimContext},
         link::Pending,
         tally::Operation,
         workloads::{
@@ -33,15 +31,12 @@ const RATES: [(u32, u64); 6] = [
 #[derive(Debug)]
 pub(crate) struct GroupOperator {
     pace: Pace<()>,
-    /// The apply version that the cluster has yet to reach; see `Settings::held_version`.
-    first_version: Option<u32>,
 }
 
 impl GroupOperator {
     pub(crate) fn new(actor: usize, context: &mut SimContext) -> Self {
         Self {
             pace: Pace::new(actor, context),
-            first_version: context.settings.held_version,
         }
     }
 }
@@ -97,21 +92,14 @@ impl Paced for GroupOperator {
 
     fn begin(&mut self, context: &mut SimContext) {
         self.pace.maybe_switch_server(context);
-        let body = match self.first_version {
-            Some(version) => {
-                CallBody::Command(Body::RaiseApplyVersion(RaiseApplyVersion { version }))
-            }
-            None => command(choose(&mut context.rng)),
-        };
+        let body = command(choose(&mut context.rng));
         self.pace.call(body, CallInfo::Meddling, (), context);
     }
 
     fn ended(&mut self, (): (), _: Pending, reply: Reply, context: &mut SimContext) {
         let idle_us = context.rng.between(1_000, 300_000);
-        match handle_response(&mut self.pace, reply, idle_us, context) {
-            Some((_, AnswerBody::Done)) => self.first_version = None,
-            Some(_) => context.did(Operation::GroupLimited),
-            None => {}
+        if handle_response(&mut self.pace, reply, idle_us, context).is_some() {
+            context.did(Operation::GroupLimited);
         }
     }
 }

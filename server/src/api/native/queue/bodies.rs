@@ -9,7 +9,6 @@ use std::{
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::JOB_STATUS_SINCE,
     limits,
     payloads::{Missing, PayloadRef},
 };
@@ -170,7 +169,7 @@ fn give_back(
             finish.snoozes.push(JobSnooze {
                 claim: Some(claim),
                 delay_ms: SNOOZE_MS,
-                is_undelivered: context.handle.status().apply_version >= JOB_STATUS_SINCE,
+                is_undelivered: true,
                 group: false,
             });
         } else {

@@ -1,6 +1,6 @@
 //! The call that searches a queue.
 
-use conclave_core::{apply_version::JOB_STATUS_SINCE, limits, requests::NotRun};
+use conclave_core::limits;
 use conclave_primitives::{
     coordinator::{Query, QueryResult},
     queue::{Cursor, Found, JobNumber, Search, SearchStep},
@@ -28,13 +28,6 @@ pub(crate) async fn find(
     let range = (request.after, request.up_to);
     let search = search(request)?;
     let (header, found) = step(context, &search, range).await?;
-    // After the read, so that this member has caught up. Older jobs have no summary, so the search
-    // would miss them all, and an older member could not continue it. A new cluster that has
-    // yet to agree on a version has no jobs.
-    let is_older = || (1..JOB_STATUS_SINCE).contains(&context.handle.status().apply_version);
-    if search.finished && is_older() {
-        return Err(ApiError::NotRun(NotRun::UpgradeUnfinished));
-    }
     Ok(v1::FindJobsResponse {
         header,
         after: found.after,
@@ -84,23 +77,24 @@ pub(super) fn search(request: v1::FindJobsRequest) -> Result<Search, ApiError> {
     } else if header_bytes > limits::JOB_HEADERS_BYTES_MAX {
         return Err(Invalid::Argument("headers: must be at most 16 KiB in total").into());
     }
-    let mut search = Search::default();
-    search.finished = request.finished;
-    search.cursor = cursor(&request)?;
-    let headers = request.headers.into_iter();
-    search.queue = request.queue;
-    search.body = request.body.into();
-    search.headers = headers
-        .map(|(name, value)| JobHeader { name, value })
-        .collect();
-    search.error = request.error;
-    search.group = request.group;
-    search.batch = request.batch;
-    search.key = request.key;
-    search.dead_only = request.dead_only;
-    search.limit = request.limit as usize;
-    search.body_bytes_max = request.body_bytes_max as usize;
-    Ok(search)
+    Ok(Search {
+        finished: request.finished,
+        cursor: cursor(&request)?,
+        queue: request.queue,
+        body: request.body.into(),
+        headers: request
+            .headers
+            .into_iter()
+            .map(|(name, value)| JobHeader { name, value })
+            .collect(),
+        error: request.error,
+        group: request.group,
+        batch: request.batch,
+        key: request.key,
+        dead_only: request.dead_only,
+        limit: request.limit as usize,
+        body_bytes_max: request.body_bytes_max as usize,
+    })
 }
 
 /// Checks what is special about a search of finished jobs, and returns where it continues.

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use conclave_core::{apply_version::CHECKED_DELETES_SINCE, limits, replica::Failure};
+use conclave_core::{limits, replica::Failure};
 use conclave_primitives::queue::{JobInfo, JobNumber, Search, Status as JobStatus};
 use conclave_proto::{
     internal::{QueueDelete, QueueReschedule, queue_command::Command},
@@ -251,12 +251,11 @@ impl Change {
     /// Spares a dead job that has been redriven since the search. A cancel also spares replaced jobs.
     fn command(&self, numbers: Vec<JobNumber>) -> Command {
         let dead_only = self.search.dead_only;
-        let can_check = self.context.handle.status().apply_version >= CHECKED_DELETES_SINCE;
         match self.action {
             Action::Cancel => Command::Delete(QueueDelete {
                 numbers,
                 claimed: !dead_only,
-                found_at: self.began_at.filter(|_| can_check).unwrap_or(0),
+                found_at: self.began_at.unwrap_or(0),
                 dead_only,
             }),
             Action::Redrive => Command::Reschedule(QueueReschedule {

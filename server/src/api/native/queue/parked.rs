@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use conclave_core::{apply_version::PARKED_WAITS_SINCE, replica::Failure};
+use conclave_core::replica::Failure;
 use conclave_primitives::coordinator::{self, Reply};
 use conclave_proto::internal::{QueueCommand, QueuePark, QueueTake, queue_command::Command};
 
@@ -45,8 +45,7 @@ struct OpenCall<'a> {
 
 impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
-        let is_known = || self.context.handle.status().apply_version >= PARKED_WAITS_SINCE;
-        let Some(park) = self.park.filter(|_| is_known()) else {
+        let Some(park) = self.park else {
             return;
         };
         let body = coordinator::command(QueueCommand {
