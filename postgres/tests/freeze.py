@@ -17,12 +17,15 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import conclave.postgres
+import conclave.tasks
+import psycopg
 from manual import install
 from servers import BINARY, Cluster, Database, Postgres, Relay, eventually, run
 
 RELEASED = Path(__file__).parent / "released"
 # The fields of a job that do not come from its row.
-INCIDENTAL = {"number", "behind", "job", "age_ms", "left_ms"}
+INCIDENTAL = {"number", "behind", "job", "age_ms", "left_ms", "enqueued_ms"}
 
 
 def dump(db: Database, *flags: str) -> str:
@@ -61,6 +64,16 @@ def interrupt_a_relay(db: Database, directory: Path) -> None:
     """)
 
 
+def enqueue_a_task(db: Database) -> None:
+    """Leaves the row that the Python client writes for a task."""
+
+    def send(to: str, copies: int) -> None: ...
+
+    task = conclave.tasks.App().task(queue="tasks", attempts=5)(send)
+    with psycopg.connect(db.url("app")) as connection:
+        conclave.postgres.enqueue(connection, task.job(to="ann@example.com", copies=2))
+
+
 def fill(db: Database) -> None:
     """Uses every option of `conclave.enqueue`."""
     db.enqueue("interrupted", "not put")
@@ -74,6 +87,7 @@ def fill(db: Database) -> None:
     db.enqueue("later", "delayed", at="2100-01-01 UTC")
     db.enqueue("once", "first", "dropped", unique="k", unique_for="1 day")
     db.enqueue("latest", "replaced", "second", unique="k", replace=True)
+    enqueue_a_task(db)
     for name, token in [("deploy", 17), ("deploy", 23), ("größe/1", 2**63 - 1)]:
         db.sql("SELECT conclave.fence(%s, %s)", name, token, user="app")
 
