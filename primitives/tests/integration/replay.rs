@@ -5,11 +5,12 @@
 //! final state, which covers every key change and the effects of each entry.
 //!
 //! `log-v1` is what [`history`] records. The other uncompressed logs are from the data directories
-//! that releases wrote for `tests/released`. The compressed logs are from the simulator
-//! of their release: `users` and `quota` with all workloads that run together, and the others with
-//! the workload of their name. Only `log-v7-space` has random commands instead, under changing
-//! limits for the quota and the disk. Released versions are frozen, so the fixtures never change: a
-//! change that would fail these tests needs a higher apply version.
+//! that releases wrote for `tests/released`. No release had version 2 or 3, and `log-v4` skips them.
+//! The compressed logs are from the simulator of their release: `users`, `quota` and `upgrade` with
+//! all workloads that run together, and the others with the workload of their name. Only
+//! `log-v7-space` has random commands instead, under changing limits for the quota and the disk.
+//! Released versions are frozen, so the fixtures never change: a change that would fail these tests
+//! needs a higher apply version.
 
 use std::{
     collections::BTreeSet,
@@ -20,29 +21,24 @@ use std::{
 
 use bytes::{Buf as _, Bytes};
 use conclave_core::{
-    disk::FileDisk,
-    ids::SessionId,
-    keyspace::KeyRange,
-    log::Log,
-    machine::{Machine, Outcome},
-    replica::AnswerBody,
-    state::State,
+    disk::FileDisk, ids::SessionId, keyspace::KeyRange, log::Log, machine::Outcome,
+    replica::AnswerBody, state::State,
 };
-use conclave_primitives::{Coordinator, Primitives};
+use conclave_primitives::{Coordinator, queue::TIMED_OUT};
 use conclave_proto::internal::{
     AttachSession, CloseSession, Command, Compact, Compare, DeleteRange, Entry, ExpireSessions,
-    Instance, JobState, LockAcquire, LockCancel, LockForceRelease, LockRelease, NoSpace,
-    OpenSession, Operation, Origin, PrimitiveCommand, PublishMember, Put, RaiseApplyVersion, Range,
-    Request, Stamp, Txn, command, compare,
+    FinishedJob, Instance, JobGroup, JobState, JobWaiter, LockAcquire, LockCancel,
+    LockForceRelease, LockRelease, NoSpace, OpenSession, Operation, Origin, PrimitiveCommand,
+    PublishMember, Put, Queue, RaiseApplyVersion, Range, Request, Stamp, Txn, command, compare,
     instance::Failure,
-    job_state::Losses,
+    job_state::{Losses, State::WaitsUntilMs},
     operation::Operation as Kind,
     primitive_command::{Contention as Primitive, Other},
     queue_disk::Bound,
     sequence_command::Command::NextWithoutRoom,
 };
 use flate2::read::GzDecoder;
-use prost::Message as _;
+use prost::Message;
 
 const CLUSTER: u64 = 7;
 /// The cluster in the data directories of releases. Session IDs depend on it.
@@ -461,21 +457,39 @@ enum Has {
     WorkerInClaim,
     MajorityMarks,
     TrimmedSequence,
+    Progress,
+    Snooze,
+    /// The time at which a job was claimed.
+    JobTimes,
+    /// What a retained job remembers of itself.
+    Summary,
+    /// A backoff after an attempt's timeout.
+    Timeout,
+    /// A group that has used its rate.
+    GroupBucket,
+    GroupRateChange,
+    GroupPause,
+    /// A group's own rate or concurrency.
+    GroupLimits,
+    WaitInSeveralQueues,
+    /// A job that was claimed before the switch to version 10.
+    JobOfVersion9,
 }
 
 impl Has {
     /// Whether an entry, or the state after it, shows this.
     fn is_in(self, entry: &Bytes, state: &State<Coordinator>) -> bool {
-        let any = |prefix: &str, test: fn(&[u8]) -> bool| {
+        let any = |prefix: &str| {
             let range = KeyRange::prefix(prefix.as_bytes());
-            state.records().range(&range).any(|it| test(&it.value))
+            state.records().range(&range).next().is_some()
         };
+        let any_instance = |test: fn(Instance) -> bool| any_record(state, "instance/", test);
+        let any_job = |test: fn(JobState) -> bool| any_record(state, "job-state/", test);
+        let any_group = |test: fn(JobGroup) -> bool| any_record(state, "job-group/", test);
         let any_losses = |test: fn(Losses) -> bool| {
-            let range = KeyRange::prefix(b"job-state/");
-            let states = state.records().range(&range);
-            states
-                .filter_map(|it| JobState::decode(&*it.value).unwrap().losses)
-                .any(test)
+            any_record(state, "job-state/", |it: JobState| {
+                it.losses.is_some_and(test)
+            })
         };
         let entry = || Entry::decode(entry.clone()).unwrap_or_default();
         match self {
@@ -485,35 +499,22 @@ impl Has {
                 let disk = entry().stamp.and_then(|it| it.queue_disk);
                 disk.is_some_and(|it| it.bound() == Bound::Full)
             }
-            Self::Penalty => any("instance/", |it| {
-                Instance::decode(it).unwrap().bench_until_ms != 0
-            }),
-            Self::Drain => any("instance/", |it| {
-                !Instance::decode(it).unwrap().drained.is_empty()
-            }),
+            Self::Penalty => any_instance(|it| it.bench_until_ms != 0),
+            Self::Drain => any_instance(|it| !it.drained.is_empty()),
             Self::Suspect => {
-                any("job-state/", |it| {
-                    JobState::decode(it).unwrap().suspect_until_ms != 0
-                }) || any_losses(|it| it.suspect_limit != 0)
+                any_job(|it| it.suspect_until_ms != 0) || any_losses(|it| it.suspect_limit != 0)
             }
             Self::MinimumHold => {
                 let all = KeyRange::prefix(b"");
                 let mut keys = state.keyspace().range(&all, None);
                 keys.any(|it| it.key.ends_with(b"/~at-least"))
             }
-            Self::SafePoint => any("safe-point/", |_| true),
-            Self::Pin => any("safe-pin/", |_| true),
-            Self::Hold => any("safe-hold/", |_| true),
-            Self::FirstFailure => any("instance/", |it| {
-                let instance = Instance::decode(it).unwrap();
-                instance.forget_ms != 0 && instance.bench_ms == 0
-            }),
-            Self::PenaltyForExpiry => any("instance/", |it| {
-                Instance::decode(it).unwrap().failure() == Failure::Expired
-            }),
-            Self::ExpiringDrain => any("instance/", |it| {
-                Instance::decode(it).unwrap().drained_until_ms != 0
-            }),
+            Self::SafePoint => any("safe-point/"),
+            Self::Pin => any("safe-pin/"),
+            Self::Hold => any("safe-hold/"),
+            Self::FirstFailure => any_instance(|it| it.forget_ms != 0 && it.bench_ms == 0),
+            Self::PenaltyForExpiry => any_instance(|it| it.failure() == Failure::Expired),
+            Self::ExpiringDrain => any_instance(|it| it.drained_until_ms != 0),
             Self::SharedSuspect => any_losses(|it| it.suspect_limit > 1),
             Self::ReturnedAttempt => any_losses(|it| it.attempts_returned != 0),
             Self::WorkerInClaim => any_losses(|it| it.worker_jobs != 0),
@@ -522,8 +523,40 @@ impl Has {
                 marks.is_some_and(|it| it.of_majority.is_some())
             }
             Self::TrimmedSequence => entry().commands.into_iter().any(is_trimmed_sequence),
+            Self::JobOfVersion9 => {
+                state.system().apply_version() == 9 && any_job(|it| it.attempts != 0)
+            }
+            Self::Progress => any("job-progress/"),
+            Self::Snooze => any_job(|it| it.snoozes != 0),
+            Self::JobTimes => any_job(|it| it.started_ms != 0),
+            Self::Summary => {
+                any_record(state, "job-result/", |it: FinishedJob| it.summary.is_some())
+            }
+            Self::Timeout => {
+                any_job(|it| it.error == TIMED_OUT && matches!(it.state, Some(WaitsUntilMs(_))))
+            }
+            Self::GroupBucket => any_group(|it| it.bucket.is_some()),
+            Self::GroupRateChange => {
+                any_record(state, "queue/", |it: Queue| it.group_rate_change.is_some())
+            }
+            Self::GroupPause => any_group(|it| it.paused_until_ms != 0),
+            Self::GroupLimits => any_group(|it| it.rate.is_some() || it.concurrency != 0),
+            Self::WaitInSeveralQueues => any_record(state, "job-wait/", |it: JobWaiter| {
+                !it.more_queues.is_empty()
+            }),
         }
     }
+}
+
+/// Whether a record under the prefix passes the test.
+fn any_record<M: Message + Default>(
+    state: &State<Coordinator>,
+    prefix: &str,
+    test: impl Fn(M) -> bool,
+) -> bool {
+    let range = KeyRange::prefix(prefix.as_bytes());
+    let mut records = state.records().range(&range);
+    records.any(|it| test(M::decode(&*it.value).unwrap()))
 }
 
 fn is_trimmed_sequence(command: Command) -> bool {
@@ -539,12 +572,15 @@ fn is_trimmed_sequence(command: Command) -> bool {
 /// Every fixture: its apply version, the suffix of a simulated log, and what it was chosen for.
 const LOGS: &[(u32, &str, &[Has])] = {
     use Has::{
-        Authentication, Drain, ExpiringDrain, FirstFailure, FullDisk, Hold, MajorityMarks,
-        MinimumHold, NoSpaceAlarm, Penalty, PenaltyForExpiry, Pin, ReturnedAttempt, SafePoint,
-        SharedSuspect, Suspect, TrimmedSequence, WorkerInClaim,
+        Authentication, Drain, ExpiringDrain, FirstFailure, FullDisk, GroupBucket, GroupLimits,
+        GroupPause, GroupRateChange, Hold, JobOfVersion9, JobTimes, MajorityMarks, MinimumHold,
+        NoSpaceAlarm, Penalty, PenaltyForExpiry, Pin, Progress, ReturnedAttempt, SafePoint,
+        SharedSuspect, Snooze, Summary, Suspect, Timeout, TrimmedSequence, WaitInSeveralQueues,
+        WorkerInClaim,
     };
     &[
         (1, "", &[]),
+        (4, "", &[]),
         (5, "", &[]),
         (6, "", &[]),
         (6, "-users", &[]),
@@ -618,11 +654,82 @@ const LOGS: &[(u32, &str, &[Has])] = {
                 ReturnedAttempt,
             ],
         ),
+        (
+            10,
+            "",
+            &[
+                Authentication,
+                FullDisk,
+                Penalty,
+                Suspect,
+                SafePoint,
+                Pin,
+                Hold,
+                Drain,
+                MinimumHold,
+                FirstFailure,
+                PenaltyForExpiry,
+                ExpiringDrain,
+                SharedSuspect,
+                ReturnedAttempt,
+                WorkerInClaim,
+                TrimmedSequence,
+                Progress,
+                Snooze,
+                JobTimes,
+                Summary,
+                Timeout,
+                GroupBucket,
+                GroupRateChange,
+                GroupPause,
+                GroupLimits,
+                WaitInSeveralQueues,
+            ],
+        ),
+        (
+            10,
+            "-users",
+            &[
+                Authentication,
+                Suspect,
+                SafePoint,
+                Pin,
+                Hold,
+                Progress,
+                Snooze,
+                JobTimes,
+                Summary,
+                Timeout,
+                GroupBucket,
+                GroupRateChange,
+                GroupPause,
+                GroupLimits,
+                WaitInSeveralQueues,
+            ],
+        ),
+        (
+            10,
+            "-upgrade",
+            &[JobOfVersion9, Progress, Summary, GroupBucket],
+        ),
+        (10, "-quota", &[NoSpaceAlarm]),
+        (10, "-isolation", &[]),
+        (10, "-space", &[FullDisk, MajorityMarks]),
+        (10, "-owners", &[Penalty]),
+        (
+            10,
+            "-penalties",
+            &[
+                FirstFailure,
+                PenaltyForExpiry,
+                SharedSuspect,
+                ReturnedAttempt,
+            ],
+        ),
     ]
 };
 
-/// Applies a fixture's entries, and checks the digest of the resulting state. [`Primitives`] must
-/// agree up to its last version, 6.
+/// Applies a fixture's entries, and checks the digest of the resulting state.
 fn replay(version: u32, suffix: &str, mut missing: Vec<Has>) -> State<Coordinator> {
     let name = format!("log-v{version}{suffix}");
     let (extension, cluster) = match (version, suffix) {
@@ -631,17 +738,13 @@ fn replay(version: u32, suffix: &str, mut missing: Vec<Has>) -> State<Coordinato
         _ => ("bin.gz", SIMULATED_CLUSTER),
     };
     let log = read(&fixture(&format!("{name}.{extension}")));
-    let state = applied_by(log.clone(), cluster, |entry, state| {
+    let state = applied_by(log, cluster, |entry, state| {
         missing.retain(|it| !it.is_in(entry, state));
     });
     let digest = fs::read_to_string(fixture(&format!("{name}.digest"))).unwrap();
     assert_eq!(format!("{:016x}", state.digest()), digest.trim(), "{name}");
     assert_eq!(state.system().apply_version(), version, "{name}");
     assert!(missing.is_empty(), "{name} lacks {missing:?}");
-    if version <= 6 {
-        let released = applied_by::<Primitives>(log, cluster, |_, _| ());
-        assert_eq!(released.digest(), state.digest(), "{name}");
-    }
     state
 }
 
@@ -654,11 +757,11 @@ fn read(path: &Path) -> Bytes {
     log.into()
 }
 
-fn applied_by<M: Machine>(
+fn applied_by(
     mut log: Bytes,
     cluster: u64,
-    mut after_entry: impl FnMut(&Bytes, &State<M>),
-) -> State<M> {
+    mut after_entry: impl FnMut(&Bytes, &State<Coordinator>),
+) -> State<Coordinator> {
     let mut state = State::new(cluster);
     while log.has_remaining() {
         let term = log.get_u64_le();
