@@ -1,10 +1,13 @@
 //! Starts the current server on data written by released binaries. The fixtures are in
 //! `tests/released`, whose README explains how to create them.
 
-use std::{fs, path::Path};
+mod issuer_keys;
+mod killed;
+
+use std::{fs, net::TcpListener, path::Path, time::Duration};
 
 use conclave_harness::{Directory, Ended, Process, conclave};
-use conclave_testkit::{ServerFlags, eventually, free_ports};
+use conclave_testkit::{ServerFlags, eventually, free_ports, within};
 use serde_json::Value;
 
 use crate::support::fixtures::{fixtures, unpacked};
@@ -105,13 +108,22 @@ impl Server {
     }
 }
 
+/// Listens on an address that is part of a fixture. Each belongs to one test, so this waits only
+/// while another run of that test uses it.
+async fn reserve(address: &str) -> TcpListener {
+    let bind = async || TcpListener::bind(address).ok();
+    within(Duration::from_secs(300), address, bind).await
+}
+
 /// The maximum number of schedules in a fixture.
 const SCHEDULES: u64 = 2;
 
 /// Fields that depend on elapsed time.
-const TIMES: [&str; 8] = [
+const TIMES: [&str; 10] = [
     "since_ms",
     "age_ms",
+    "next_age_ms",
+    "oldest_ready_ms",
     "left_ms",
     "within_ms",
     "benched_ms",
