@@ -6,7 +6,7 @@ export interface ClaimEnded {
   reason: string;
 }
 
-/** Members before 0.1.5 send neither field. */
+/** A claim that is not listed has ended, unless its token is above `claims_up_to`. */
 export interface ClaimList {
   claims?: Claim[];
   claims_up_to?: string;

@@ -92,10 +92,7 @@ export class Client implements AsyncDisposable {
     return new Queue(this.#engine, name);
   }
 
-  /**
-   * Like `Queue.work`, for up to 100 queues with one concurrency. Priorities count only within a queue.
-   * With more than one, `done` rejects with `UPGRADE_UNFINISHED` unless the cluster has finished its upgrade to 0.1.7.
-   */
+  /** Like `Queue.work`, for up to 100 queues with one concurrency. Priorities count only within a queue. */
   work(queues: readonly string[], handler: Handler, options: SeveralQueuesOptions = {}): Worker {
     const { inOrder = false, signal, ...others } = checkOptions(options);
     return new Worker(this.#engine, QueueList.checked(queues, inOrder), handler, { ...others, signal });
@@ -124,7 +121,7 @@ export class Client implements AsyncDisposable {
     const body = { name, job: encodeJob(job), cron, zone, every_ms: millis(everyMs), run_missed: runMissed };
     warnOfSeconds(this.#engine.logger, "schedule", { everyMs });
     warnOfSeconds(this.#engine.logger, "a job", job);
-    const response = await this.#engine.call<{ next_ms: string[] }>("/v1/queue/declare", body, signal);
+    const response = await this.#engine.call<{ next_ms: string[] }>("/v1/queue/schedule", body, signal);
     return response.next_ms.map((ms) => new Date(Number(ms)));
   }
 

@@ -6,7 +6,7 @@ import { describe, hasReason, invalid } from "./errors.js";
 import { contend, type WaitOptions } from "./grant.js";
 import { isAbort, Leadership } from "./leadership.js";
 import { onAbort, pause, scoped } from "./signals.js";
-import { type Data, encode, millis, rejectTooOld } from "./wire.js";
+import { type Data, encode, millis } from "./wire.js";
 
 /** A leader, and the value that it has proclaimed. */
 export interface Leader {
@@ -22,7 +22,7 @@ interface LeaderResponse {
 export interface CampaignOptions extends CallOptions {
   /** Proclaimed once elected. */
   value?: Data;
-  /** Waiters with a higher priority lead first, and ties are FIFO. The default is 0; others need servers of 0.1.4. */
+  /** Waiters with a higher priority lead first, and ties are FIFO. The default is 0. */
   priority?: number;
   /** Once it has waited this long and is next, it asks a leader with a lower priority to step down within 30 s. */
   preemptAfterMs?: number;
@@ -100,7 +100,7 @@ export class Election {
     const body = { ...wanted, term: String(leader?.term ?? 0) };
     const send = (it: AbortSignal): Promise<LeaderResponse> =>
       this.#engine.transport.wait("/v1/election/transfer", body, it, { isIdempotent: leader !== undefined });
-    return decodeLeader(await this.#engine.run(signal, Infinity, send).catch(rejectTooOld)) as Leader;
+    return decodeLeader(await this.#engine.run(signal, Infinity, send)) as Leader;
   }
 
   /** The current leader, if any. Linearizable. */
@@ -171,13 +171,11 @@ async function runTerm(serve: (it: Leadership) => unknown, leadership: Leadershi
   }
 }
 
-/** Older members reject these fields, so a campaign without a priority omits them. */
 function encodeRank(priority = 0, preemptAfterMs?: number): object {
   if (!Number.isInteger(priority) || priority < 0 || priority >= 2 ** 32) {
     throw invalid("the priority must be an integer from 0 to 2^32 - 1");
   }
-  const rank = { priority, preempt_after_ms: millis(preemptAfterMs) };
-  return priority === 0 ? {} : rank;
+  return { priority, preempt_after_ms: millis(preemptAfterMs) };
 }
 
 function decodeLeader({ leader }: LeaderResponse): Leader | undefined {

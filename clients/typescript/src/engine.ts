@@ -27,7 +27,7 @@ const [GIVE_BACK_TIMEOUT, CLOSE_TIMEOUT] = [4000, 4500];
 const END_SESSION_TIMEOUT = 2000;
 /** How long a stop without a timeout of its own waits for the cluster to take back what is not in use. */
 export const STOP_TIMEOUT = 5000;
-const TRANSIENT = ["CANCELLED", "NO_SPACE", "PLACE_LOST", "UPGRADE_UNFINISHED"];
+const TRANSIENT = ["CANCELLED", "NO_SPACE", "PLACE_LOST"];
 const FULL = ["TOO_MANY_JOBS", "TOO_MANY_LOCKS", "TOO_MANY_WAITS"];
 
 // A program that ends by itself gives up what it holds at once, and not after the TTL.

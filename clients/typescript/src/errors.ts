@@ -49,7 +49,7 @@ export class Snooze extends Error {
   /**
    * With `group`, no job of this job's group starts for `delayMs`, which is raised to a second or cut to 24 hours.
    * An ordered job keeps its place, and an unordered one goes behind those that wait. Only the job is delayed if it
-   * has no group, if the worker may not write to the queue, or if the cluster has no space or is too old.
+   * has no group, if the worker may not write to the queue, or if the cluster has no space.
    */
   constructor(
     readonly delayMs: number,

@@ -9,7 +9,7 @@ import { hasReason, LockLost, type Loss, SessionLost } from "./errors.js";
 import type { Holding } from "./holdings.js";
 import type { Session } from "./session.js";
 import { abortable, scoped, settles } from "./signals.js";
-import { millis, withOptional } from "./wire.js";
+import { millis } from "./wire.js";
 
 export interface WaitOptions extends CallOptions {
   /** Rejects with `WaitTimeout` after this time. By default there is no limit. */
@@ -169,7 +169,9 @@ export abstract class Grant implements AsyncDisposable {
     session.holdings.delete(this.#holding);
     try {
       // A lost grant is released too: that ends its lock-delay and frees the rest of a set.
-      const response = await (service === "lock" ? this.#ask("release", { entry: request }) : this.#resign());
+      const response = await (service === "lock"
+        ? this.#ask("release", { entry: request })
+        : this.#ask("resign", { failed: this.#hasFailed }));
       if (response.lost) loss ??= { reason: "key_deleted", detail: "" };
     } catch (error) {
       // A session needs no permission to release what it holds.
@@ -187,11 +189,6 @@ export abstract class Grant implements AsyncDisposable {
     if (!loss) return;
     this.#loss = loss;
     throw this.#error();
-  }
-
-  #resign(): Promise<{ lost?: boolean }> {
-    const resign = (fields: object): Promise<{ lost?: boolean }> => this.#ask("resign", fields);
-    return this.#hasFailed ? withOptional({ failed: true }, resign) : resign({});
   }
 
   #checkSession(): void {

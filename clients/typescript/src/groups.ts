@@ -10,7 +10,7 @@ import {
 } from "./arguments.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
-import { millis, rejectTooOld } from "./wire.js";
+import { millis } from "./wire.js";
 
 /** How fast the jobs of one group may start. */
 export interface GroupRate {
@@ -115,8 +115,8 @@ export async function* allGroups(engine: Engine, queue: string, signal?: AbortSi
 }
 
 export async function listGroups(engine: Engine, request: object, signal?: AbortSignal): Promise<GroupInfo[]> {
-  const listing = engine.call<{ groups: WireGroup[] }>("/v1/queue/list_groups", request, signal);
-  return (await listing.catch(rejectTooOld)).groups.map(decodeGroup);
+  const { groups } = await engine.call<{ groups: WireGroup[] }>("/v1/queue/list_groups", request, signal);
+  return groups.map(decodeGroup);
 }
 
 export function decodeGroup(group: WireGroup): GroupInfo {

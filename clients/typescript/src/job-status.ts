@@ -2,9 +2,9 @@
 
 import { decodeGroup, type GroupInfo, type WireGroup } from "./groups.js";
 import { decodeProgress } from "./progress.js";
-import { decodeDate } from "./wire.js";
+import { decodeDate, tooOld } from "./wire.js";
 
-/** What has become of a job. Its progress, its snoozes and its times need a cluster of 0.1.7. */
+/** What has become of a job. */
 export interface JobStatus {
   readonly number: bigint;
   /** A job is `DONE` or `CANCELLED` only while it is kept, for its result or its key. */
@@ -35,21 +35,21 @@ export interface JobInfo extends Pick<JobStatus, "status" | "attempts" | "error"
   left_ms?: string;
   body_bytes: string;
   job: Record<"queue" | "body" | "group" | "batch" | "key", string> & { headers: Record<string, string> };
-  /** Members before 0.1.7 omit it, and those that follow. */
-  progress?: string;
-  snoozes?: number;
-  enqueued_ms?: string;
-  started_ms?: string;
-  finished_ms?: string;
+  progress: string;
+  snoozes: number;
+  enqueued_ms: string;
+  started_ms: string;
+  finished_ms: string;
   group_info?: WireGroup;
 }
 
 export function decodeStatus(info: JobInfo): JobStatus {
+  if (info.enqueued_ms === undefined) throw tooOld("the status of a job is incomplete");
   return {
     number: BigInt(info.number),
     status: info.cancelled ? "CANCELLED" : info.status,
     attempts: info.attempts,
-    snoozes: info.snoozes ?? 0,
+    snoozes: info.snoozes,
     error: info.error,
     group: info.job.group,
     key: info.job.key,

@@ -4,7 +4,7 @@ import { now } from "./clock.js";
 import { Context } from "./context.js";
 import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
-import { ClaimLost, ConclaveError, GivenBack, hasReason, invalid } from "./errors.js";
+import { ClaimLost, GivenBack, hasReason, invalid } from "./errors.js";
 import { encodeJobs, type NewJob } from "./new-job.js";
 import { decodeProgress, encodeProgress, type Reported } from "./progress.js";
 import type { Session } from "./session.js";
@@ -38,9 +38,9 @@ export interface Job {
    * also die without its handler. So read it only where you catch an error.
    */
   readonly lastAttempt: boolean;
-  /** How often it was snoozed with a delay. Only a cluster of 0.1.7 counts that. */
+  /** How often it was snoozed with a delay. */
   readonly snoozes: number;
-  /** By the cluster's clock; `undefined` if the server is older than 0.1.7. */
+  /** By the cluster's clock. */
   readonly enqueuedAt: Date | undefined;
   readonly body: Buffer;
   readonly headers: Readonly<Record<string, string>>;
@@ -66,8 +66,8 @@ export interface Job {
    * fails, snoozes or is given back. So after a crash, a job repeats its last steps. It does not extend the claim.
    *
    * Throws `INVALID_ARGUMENT` if the value is too large, or if JSON cannot represent it, as with `undefined`, `NaN` or
-   * a `Map`. Nothing is saved once the claim has ended. If the cluster has no space, or has not finished its upgrade
-   * to 0.1.7, the value is not saved either, which is logged once per session.
+   * a `Map`. Nothing is saved once the claim has ended. If the cluster has no space, the value is not saved
+   * either, which is logged once per session.
    */
   setProgress(value: unknown): void;
   /**
@@ -92,17 +92,15 @@ export interface Claim {
 
 export interface TakenJob extends Claim {
   attempt: number;
-  last_attempt?: boolean;
-  /** Absent if the cluster cannot save progress yet, and empty if the job has none. */
-  progress?: string;
-  /** Members before 0.1.7 omit it, and the next. */
-  snoozes?: number;
-  enqueued_ms?: string;
+  last_attempt: boolean;
+  /** Empty if the job has none. */
+  progress: string;
+  snoozes: number;
+  enqueued_ms: string;
   job: Pick<Job, "queue" | "headers" | "group" | "key"> & {
     body: string;
     scheduled_ms: string;
-    /** Members before 0.1.4 omit it. */
-    awaited?: Record<"batch" | keyof BatchOutcome, string>[];
+    awaited: Record<"batch" | keyof BatchOutcome, string>[];
   };
 }
 
@@ -133,15 +131,9 @@ const SPACE_RETRY_PAUSE = 1000;
 // How long a job waits for space, and then makes way for others, which may be what frees some.
 const SPACE_WAIT = 30_000;
 
-/** Why the cluster may refuse to snooze a group, by the reason of its error. */
-const GROUP_SNOOZE_REFUSALS = new Map([
-  ["UPGRADE_UNFINISHED", "the cluster has not finished its upgrade to 0.1.7"],
-  ["PERMISSION_DENIED", "this user may not write to the queue"],
-]);
-
 /** Sends reports, and returns the claims among them that had ended. */
 export async function sendReports(session: Session, body: object, signal?: AbortSignal): Promise<Claim[]> {
-  const response = await session.ask<Reported>("/v1/queue/complete", body, signal);
+  const response = await session.ask<Reported>("/v1/queue/finish", body, signal);
   session.progress.warnIfDropped(response);
   return response.stale;
 }
@@ -180,7 +172,7 @@ export class ClaimedJob implements Job {
   /** As far as is known here. A claim outlasts a `shutdown`, until its handler ends. */
   #isClaimed = true;
   /** As in `TakenJob`. */
-  readonly #takenProgress: string | undefined;
+  readonly #takenProgress: string;
   /** The JSON text that this attempt has last set. */
   #newProgress: string | undefined;
   #report?: Promise<void>;
@@ -192,12 +184,12 @@ export class ClaimedJob implements Job {
     ({ queue: this.queue, headers: this.headers, group: this.group, key: this.key } = job);
     this.number = BigInt(number);
     this.attempt = attempt;
-    this.lastAttempt = taken.last_attempt ?? false;
-    this.snoozes = taken.snoozes ?? 0;
+    this.lastAttempt = taken.last_attempt;
+    this.snoozes = taken.snoozes;
     this.enqueuedAt = decodeDate(taken.enqueued_ms);
     this.body = Buffer.from(job.body, "base64");
     this.scheduledFor = decodeDate(job.scheduled_ms);
-    for (const { batch, done, dead, cancelled } of job.awaited ?? []) {
+    for (const { batch, done, dead, cancelled } of job.awaited) {
       this.awaited.set(batch, { done: Number(done), dead: Number(dead), cancelled: Number(cancelled) });
     }
     this.#claim = { number, token };
@@ -269,8 +261,7 @@ export class ClaimedJob implements Job {
 
   setProgress(value: unknown): void {
     this.#newProgress = encodeProgress(value);
-    if (this.#takenProgress === undefined) this.#session.progress.warnOfOldCluster();
-    else if (this.#isClaimed) this.#session.progress.set(this.#claim, this.#newProgress);
+    if (this.#isClaimed) this.#session.progress.set(this.#claim, this.#newProgress);
   }
 
   async complete(result: Data = "", options: Parameters<Job["complete"]>[1] = {}): Promise<void> {
@@ -331,16 +322,17 @@ export class ClaimedJob implements Job {
     return this.#send("snoozed", () => this.#giveUp({ snoozes: [{ claim: this.#claim, delay_ms: delayMs }] }));
   }
 
-  /** Snoozes only the job if the cluster refuses to pause its group, since the worker must go on. */
+  /** Snoozes only the job if the user may not pause its group, since the worker must go on. */
   snoozeGroup(delayMs: number): Promise<void> {
     const snooze = { claim: this.#claim, delay_ms: delayMs };
     return this.#send("snoozed", async () => {
       try {
         return await this.#sendAlone({ snoozes: [{ ...snooze, group: true }] });
       } catch (error) {
-        const cause = error instanceof ConclaveError && GROUP_SNOOZE_REFUSALS.get(error.reason);
-        if (!cause) throw error;
-        this.#session.warnOnce(`a snooze of a group delays only its own job, since ${cause}`);
+        if (!hasReason(error, "PERMISSION_DENIED")) throw error;
+        this.#session.warnOnce(
+          "a snooze of a group delays only its own job, since this user may not write to the queue",
+        );
         return this.#giveUp({ snoozes: [snooze] });
       }
     });
@@ -373,7 +365,7 @@ export class ClaimedJob implements Job {
    * that has that value.
    */
   async #sendAlone(report: object): Promise<boolean> {
-    const hasProgress = this.#takenProgress !== undefined && this.#newProgress !== undefined;
+    const hasProgress = this.#newProgress !== undefined;
     const body = hasProgress ? { ...report, progress: [{ claim: this.#claim, value: this.#newProgress }] } : report;
     return (await sendReports(this.#session, body)).length > 0;
   }

@@ -24,8 +24,8 @@ export interface LockOptions extends LockMode, WaitOptions {
   /** If the lock is lost and not released, nobody gets it for this long, so that work in flight can end. */
   lockDelayMs?: number;
   /**
-   * Nobody gets the lock again for this long after the grant, even if it is released. It needs one exclusive lock,
-   * at most 24 hours and servers of 0.1.5, and implies `waitMs: 0`.
+   * Nobody gets the lock again for this long after the grant, even if it is released. It needs one exclusive lock
+   * and at most 24 hours, and implies `waitMs: 0`.
    */
   atLeastMs?: number;
   /**
@@ -61,27 +61,26 @@ export async function acquire(
   if (locks.length === 0) throw invalid("at least one lock is needed");
   const [{ name, shared, limit, permits }] = locks;
   const isPlain = locks.length === 1 && !shared && limit === undefined && permits === undefined;
+  const at_least_ms = encodeAtLeast(atLeastMs, isPlain, waitMs);
   const body = {
-    ...(isPlain ? { name } : { locks }),
+    ...(isPlain ? { name, at_least_ms } : { locks }),
     lock_delay_ms: millis(lockDelayMs),
-    at_least_ms: encodeAtLeast(atLeastMs, isPlain, waitMs),
     reentrant: owner !== undefined,
   };
   warnOfSeconds(engine.logger, "lock", { waitMs, lockDelayMs, atLeastMs });
   const method = isPlain ? "acquire" : "acquire_set";
   const request = { service: "lock", method, names: locks.map((it) => it.name), body, owner } as const;
   try {
-    return await contend(engine, Lock, request, { signal, waitMs: ifAvailable || body.at_least_ms ? 0 : waitMs });
+    return await contend(engine, Lock, request, { signal, waitMs: ifAvailable || at_least_ms ? 0 : waitMs });
   } catch (error) {
     if (ifAvailable) return engine.obstacles.swallow(error);
     throw error;
   }
 }
 
-/** Older members reject the field, so zero is omitted. */
-function encodeAtLeast(atLeastMs: number | undefined, isPlain: boolean, waitMs?: number): number | undefined {
+function encodeAtLeast(atLeastMs: number | undefined, isPlain: boolean, waitMs?: number): number {
   const ms = millis(atLeastMs);
-  if (!ms) return undefined;
+  if (!ms) return 0;
   if (!isPlain) throw invalid("atLeastMs needs a single exclusive lock");
   if (millis(waitMs)) throw invalid("a lock with atLeastMs cannot wait");
   if (ms > AT_LEAST_MAX) throw invalid("atLeastMs must be at most 24 hours");

@@ -1,13 +1,12 @@
 import { randomUUID } from "node:crypto";
 import { Context } from "./context.js";
 import type { Engine } from "./engine.js";
-import { ConclaveError, hasReason } from "./errors.js";
+import { ConclaveError } from "./errors.js";
 import type { WireGrant } from "./holdings.js";
 import { isAbort, Slot } from "./leadership.js";
 import { Semaphore } from "./semaphore.js";
 import type { Session } from "./session.js";
 import { onAbort, pause, scoped } from "./signals.js";
-import { rejectTooOld } from "./wire.js";
 
 export const RETRY_PAUSE = 1000;
 // How long a new grant waits for the earlier call for its index.
@@ -62,7 +61,7 @@ export class Membership {
       session.signal.throwIfAborted();
     } catch (error) {
       mayHaveJoined = stop.aborted || !(error instanceof ConclaveError) || error.mayHaveApplied;
-      rejectTooOld(error);
+      throw error;
     } finally {
       if (mayHaveJoined) await this.#end();
       session.holdings.members.delete(this.#owner);
@@ -80,10 +79,7 @@ export class Membership {
 
   /** It acknowledges an interrupted join, which then cannot apply any more. */
   async #leave(drain: boolean): Promise<void> {
-    await this.session.ask("/v1/slots/leave", { name: this.name, owner: this.#owner, drain }).catch((error) => {
-      // Nobody can have joined a cluster that is too old.
-      if (!hasReason(error, "UNKNOWN_METHOD", "UPGRADE_UNFINISHED")) throw error;
-    });
+    await this.session.ask("/v1/slots/leave", { name: this.name, owner: this.#owner, drain });
   }
 
   #accept({ lock: name, owner, token }: WireGrant, revision: bigint): void {

@@ -87,8 +87,7 @@ export function encodeOptions(options: JobOptions): object {
     result_kept_ms: millis(keepResultMs),
     batch,
     after,
-    // Older members reject the field even if it is false.
-    even_if_failed: evenIfFailed || undefined,
+    even_if_failed: evenIfFailed,
   };
 }
 

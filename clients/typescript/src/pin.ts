@@ -3,7 +3,7 @@ import type { Engine } from "./engine.js";
 import { describe } from "./errors.js";
 import type { Session } from "./session.js";
 import { abortable, pause } from "./signals.js";
-import { RENEW, rejectTooOld } from "./wire.js";
+import { RENEW } from "./wire.js";
 
 const MOVE_INTERVAL = 10_000;
 
@@ -81,7 +81,7 @@ export class Pin {
 
   async #send(at: bigint): Promise<void> {
     const body = { name: this.name, session_id: this.session.id, at: String(at) };
-    await this.#call("/v1/safe_point/pin", body).catch(rejectTooOld);
+    await this.#call("/v1/safe_point/pin", body);
   }
 
   /** Retries for as long as the session lasts. */

@@ -18,8 +18,7 @@ export interface Update {
 /** The response to a request with reports or progress. */
 export interface Reported {
   stale: Claim[];
-  /** Members before 0.1.7 omit it. */
-  progress_dropped?: Claim[];
+  progress_dropped: Claim[];
 }
 
 // The cluster's limits for one value, and for the values in a request.
@@ -44,7 +43,7 @@ export function encodeProgress(value: unknown): string {
   }
 }
 
-export function decodeProgress(text: string | undefined): unknown {
+export function decodeProgress(text: string): unknown {
   return text ? parseJson(text) : undefined;
 }
 
@@ -67,11 +66,7 @@ export class ProgressSender {
     this.#unsaved.delete(claim);
   }
 
-  warnOfOldCluster(): void {
-    this.session.warnOnce("the progress of jobs is not saved until the cluster has finished its upgrade to 0.1.7");
-  }
-
-  warnIfDropped({ progress_dropped = [] }: Reported): void {
+  warnIfDropped({ progress_dropped }: Reported): void {
     if (progress_dropped.length === 0) return;
     this.session.warnOnce("the cluster has no space for the progress of a job, which keeps its previous value");
   }
@@ -107,7 +102,7 @@ export class ProgressSender {
   async #send(updates: Update[]): Promise<void> {
     try {
       // The request's ID keeps a delayed copy of it from overwriting a later value.
-      this.warnIfDropped(await this.session.ask<Reported>("/v1/queue/complete", { progress: updates }));
+      this.warnIfDropped(await this.session.ask<Reported>("/v1/queue/finish", { progress: updates }));
       for (const { claim, value } of updates) if (this.#unsaved.get(claim) === value) this.#unsaved.delete(claim);
     } catch (error) {
       if (!this.session.signal.aborted) this.session.warnOnce("failed to save the progress of jobs; retrying", error);

@@ -36,13 +36,8 @@ export class QueueList {
     return new QueueList(names, inOrder);
   }
 
-  get hasSeveral(): boolean {
-    return this.#names.length > 1;
-  }
-
-  /** The field of a take that names the queues. Members before 0.1.7 know only `queue`. */
-  get field(): object {
-    return this.hasSeveral ? { queues: this.#names } : { queue: this.#names[0] };
+  get names(): readonly string[] {
+    return this.#names;
   }
 
   /** Notes the queue of the last job of a take. */

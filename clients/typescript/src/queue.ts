@@ -30,7 +30,7 @@ import { awaitResult, checkWait } from "./result.js";
 import { changeJobs, type FoundJob, findJobs, type JobFilter, type Redriven } from "./search.js";
 import { checkTimeout, type PutOptions, submit } from "./submit.js";
 import { currentTrace, enqueueTraced } from "./tracing.js";
-import { type Data, encode, encodeNumber, millis, rejectTooOld, withOptional } from "./wire.js";
+import { type Data, encode, encodeNumber, millis } from "./wire.js";
 import { type Handler, Worker, type WorkOptions } from "./worker.js";
 
 const MERGED_BYTES_MAX = 8000;
@@ -125,7 +125,7 @@ export class Queue {
   /**
    * Cancels the matching jobs, including running and dead ones, and returns how many. They go in an order in which,
    * with the exceptions in the reference of guarantees, none starts because another was cancelled first.
-   * The filter needs a condition, and the servers need 0.1.5. After a failure, call it again for the rest.
+   * The filter needs a condition. After a failure, call it again for the rest.
    */
   async cancelMatching(filter: JobFilter, options: CallOptions = {}): Promise<number> {
     return (await changeJobs(this.#engine, "cancel", this.name, filter, options)).count;
@@ -133,7 +133,7 @@ export class Queue {
 
   /**
    * Requeues the matching dead jobs as if never attempted, oldest first. The filter needs a condition, which may be
-   * `dead` alone, and the servers need 0.1.5. After a failure, call it again for the rest.
+   * `dead` alone. After a failure, call it again for the rest.
    */
   async redriveMatching(filter: JobFilter, options: CallOptions = {}): Promise<Redriven> {
     return changeJobs(this.#engine, "redrive", this.name, filter, options);
@@ -144,16 +144,9 @@ export class Queue {
    * Every process may call it at its start. The queue then exists even when it is empty.
    */
   async configure(settings: Partial<QueueSettings>, options: CallOptions = {}): Promise<void> {
-    const [{ unordered, group_rate, ...parts }, signal] = [encodeSettings(settings), onlySignal(options)];
+    const [body, signal] = [{ queue: this.name, ...encodeSettings(settings) }, onlySignal(options)];
     warnOfSeconds(this.#engine.logger, "configure", settings);
-    const send = (fields: object): Promise<void> =>
-      this.#engine.call("/v1/queue/set_policy", { queue: this.name, ...parts, ...fields }, signal);
-    // A setting that the cluster is too old for is off already.
-    const sendWithRate = (fields: object): Promise<void> =>
-      settings.groupRate === 0
-        ? withOptional({ group_rate }, (rate) => send({ ...fields, ...rate }))
-        : send({ ...fields, group_rate });
-    await (unordered === false ? withOptional({ unordered }, sendWithRate) : sendWithRate({ unordered }));
+    await this.#engine.call("/v1/queue/set_policy", body, signal);
   }
 
   /** Like `configure`, for the settings of groups. */
@@ -220,7 +213,7 @@ export class Queue {
 
   async #configureGroup(group: string, changes: object, signal: AbortSignal | undefined): Promise<void> {
     const body = { queue: this.name, group: checkGroup(group), ...changes };
-    await this.#engine.call("/v1/queue/configure_group", body, signal).catch(rejectTooOld);
+    await this.#engine.call("/v1/queue/configure_group", body, signal);
   }
 
   async #info(options: CallOptions): Promise<QueueInfo | undefined> {

@@ -4,7 +4,7 @@ import type { CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
 import { Pin } from "./pin.js";
 import { scoped } from "./signals.js";
-import { millis, rejectTooOld } from "./wire.js";
+import { millis } from "./wire.js";
 
 export interface HoldOptions extends CallOptions {
   /** The timestamp that stays readable. */
@@ -15,7 +15,7 @@ export interface HoldOptions extends CallOptions {
 
 /**
  * The timestamp below which a store may delete old versions. It never passes a pin or a hold, and only a restore
- * lowers it. Until all servers run 0.1.5, calls may fail with `UPGRADE_UNFINISHED`.
+ * lowers it.
  */
 export class SafePoint {
   readonly name: string;
@@ -99,7 +99,7 @@ export class SafePoint {
   }
 
   #call<T>(method: string, fields: object, signal?: AbortSignal): Promise<T> {
-    return this.#engine.call<T>(`/v1/safe_point/${method}`, { name: this.name, ...fields }, signal).catch(rejectTooOld);
+    return this.#engine.call<T>(`/v1/safe_point/${method}`, { name: this.name, ...fields }, signal);
   }
 
   /** Changes a hold exactly once, so that a late copy of the request cannot undo a later one. */
@@ -107,7 +107,7 @@ export class SafePoint {
     requireString("the ID of a hold", id);
     const [engine, path, body] = [this.#engine, `/v1/safe_point/${method}`, { name: this.name, id, ...fields }];
     const ask = async (it: AbortSignal): Promise<T> => (await engine.session(it)).ask(path, body, it);
-    return engine.run(signal, Infinity, ask).catch(rejectTooOld);
+    return engine.run(signal, Infinity, ask);
   }
 }
 

@@ -4,7 +4,7 @@ import { onlySignal, rejectUnknown, requireObject } from "./arguments.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
 import { decodeStatus, type JobInfo, type JobStatus } from "./job-status.js";
-import { type Data, encode, isData, rejectTooOld } from "./wire.js";
+import { type Data, encode, isData } from "./wire.js";
 
 /** All conditions must hold. One that is empty, `undefined` or `null` is rejected, since it would match every job. */
 export interface JobFilter {
@@ -22,8 +22,7 @@ export interface JobFilter {
   key?: string;
   /**
    * Searches the kept jobs instead, which are done or cancelled and have `keepResultMs`. It is only for `find`, and
-   * allows only `group`, `key` and `body`, of which such a job has the first 100 bytes. Before the cluster has
-   * finished its upgrade to 0.1.7, the search rejects with `UPGRADE_UNFINISHED`. `false` is no condition.
+   * allows only `group`, `key` and `body`, of which such a job has the first 100 bytes. `false` is no condition.
    */
   finished?: boolean;
 }
@@ -71,7 +70,7 @@ export async function* scanJobs(engine: Engine, search: object, signal?: AbortSi
   type Step = { jobs: JobInfo[]; after: string; up_to: string };
   let body = { after: "0", up_to: "0", ...search };
   do {
-    const { jobs, after, up_to } = await engine.call<Step>("/v1/queue/find", body, signal).catch(rejectTooOld);
+    const { jobs, after, up_to } = await engine.call<Step>("/v1/queue/find", body, signal);
     body = { ...search, after, up_to };
     yield* jobs;
   } while (BigInt(body.after) < BigInt(body.up_to));
@@ -82,7 +81,7 @@ async function* scanFinished(engine: Engine, search: object, signal?: AbortSigna
   type Step = { jobs: JobInfo[]; cursor: string };
   let cursor = "";
   do {
-    const step: Step = await engine.call<Step>("/v1/queue/find", { ...search, cursor }, signal).catch(rejectTooOld);
+    const step: Step = await engine.call<Step>("/v1/queue/find", { ...search, cursor }, signal);
     cursor = step.cursor;
     yield* step.jobs;
   } while (cursor);
@@ -105,12 +104,12 @@ export async function changeJobs(
     total.count += numbers.length;
     for (const number of skipped) total.skipped.push(BigInt(number));
   };
-  await engine.run(signal, Infinity, (it) => engine.transport.perform(path, body, it, add)).catch(rejectTooOld);
+  await engine.run(signal, Infinity, (it) => engine.transport.perform(path, body, it, add));
   total.skipped.sort((a, b) => Number(a - b));
   return total;
 }
 
-/** Leaves out what is not set, which older members may not know. */
+/** A condition that is not set is `undefined`. */
 function encodeFilter(filter: JobFilter): Conditions {
   requireObject("the filter", filter);
   const { body, error, headers, dead, group, batch, key, finished, ...unknown } = filter;

@@ -1,11 +1,11 @@
 import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
 import { Election, type Leader, type TransferOptions } from "./election.js";
 import { type CallOptions, type Engine, STOP_TIMEOUT } from "./engine.js";
-import { ConclaveError, describe, hasReason, invalid } from "./errors.js";
+import { ConclaveError, describe, invalid } from "./errors.js";
 import type { Slot } from "./leadership.js";
 import { type Member, Membership, RETRY_PAUSE } from "./membership.js";
 import { pause, scoped } from "./signals.js";
-import { type Data, encode, rejectTooOld } from "./wire.js";
+import { type Data, encode, tooOld } from "./wire.js";
 
 /** One call of `Slots.serve`, in any process. */
 export interface SlotMember {
@@ -33,9 +33,9 @@ interface WireMember {
   slots: number[];
   stepping_down: number[];
   draining: boolean;
-  benched_ms?: string;
-  bench_reason?: string;
-  drained?: boolean;
+  benched_ms: string;
+  bench_reason: string;
+  drained: boolean;
 }
 
 /** A fixed number of fenced shards, which the cluster spreads evenly over the members that serve them. */
@@ -90,9 +90,11 @@ export class Slots {
 
   /** The members, in the order in which they joined. Linearizable. */
   async members(options: CallOptions = {}): Promise<SlotMember[]> {
-    const { slots } = await this.#engine
-      .call<{ slots: { members: WireMember[] }[] }>("/v1/slots/list", { name: this.name }, onlySignal(options))
-      .catch(rejectTooOld);
+    const { slots } = await this.#engine.call<{ slots: { members: WireMember[] }[] }>(
+      "/v1/slots/list",
+      { name: this.name },
+      onlySignal(options),
+    );
     return slots.flatMap((it) => it.members.map(decodeMember));
   }
 
@@ -108,13 +110,13 @@ export class Slots {
   async drain(value: Data, options: CallOptions = {}): Promise<void> {
     const body = { name: this.name, value: encode(value) };
     const send = (it: AbortSignal): Promise<unknown> => this.#engine.transport.wait("/v1/slots/drain", body, it);
-    await this.#engine.run(onlySignal(options), Infinity, send).catch(rejectTooOld);
+    await this.#engine.run(onlySignal(options), Infinity, send);
   }
 
   /** Ends the drain and the bench of this value. Does not wait for slots to move. */
   async resume(value: Data, options: CallOptions = {}): Promise<void> {
     const body = { name: this.name, value: encode(value), resume: true };
-    await this.#engine.call("/v1/slots/drain", body, onlySignal(options)).catch(rejectTooOld);
+    await this.#engine.call("/v1/slots/drain", body, onlySignal(options));
   }
 
   #election(index: number): Election {
@@ -137,7 +139,7 @@ export class Slots {
       await membership.run({ count: this.count, value });
     } catch (error) {
       if (stop.aborted) return;
-      if (hasReason(error, "UPGRADE_UNFINISHED") || !engine.isTransient(error)) throw error;
+      if (!engine.isTransient(error)) throw error;
       engine.logger.warn(`joining the slots ${JSON.stringify(this.name)} again: ${describe(error)}`);
       if (!membership?.hasJoined) await pause(RETRY_PAUSE, stop);
     }
@@ -145,6 +147,7 @@ export class Slots {
 }
 
 function decodeMember(it: WireMember): SlotMember {
+  if (it.drained === undefined) throw tooOld("the list of members is incomplete");
   return {
     sessionId: BigInt(it.session_id),
     sessionName: it.session_name,
@@ -152,8 +155,8 @@ function decodeMember(it: WireMember): SlotMember {
     slots: it.slots,
     steppingDown: it.stepping_down,
     draining: it.draining,
-    benchedMs: Number(it.benched_ms ?? 0),
-    benchReason: it.bench_reason ?? "",
-    drained: it.drained ?? false,
+    benchedMs: Number(it.benched_ms),
+    benchReason: it.bench_reason,
+    drained: it.drained,
   };
 }

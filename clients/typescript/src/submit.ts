@@ -34,7 +34,7 @@ export async function submit(engine: Engine, jobs: object[], options: PutOptions
   try {
     return await engine.run(signal, timeoutMs, async (it) => {
       const session = await engine.session(it);
-      return (await session.ask<{ numbers: string[] }>("/v1/queue/submit", body, it, delivery)).numbers.map(BigInt);
+      return (await session.ask<{ numbers: string[] }>("/v1/queue/put", body, it, delivery)).numbers.map(BigInt);
     });
   } catch (error) {
     if (!hasReason(error, "DEADLINE_EXCEEDED") || error === signal?.reason) throw error;

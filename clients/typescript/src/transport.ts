@@ -22,7 +22,7 @@ const STREAM_SILENCE_MAX = 25_000;
 const PROGRESS_SILENCE_MAX = 15_000;
 const PROBE_AFTER = 2000;
 const RELEASE = /\/(lock\/cancel|election\/cancel|resign|leave|release|close|withdraw)$/;
-const REPORT = "/v1/queue/complete";
+const REPORT = "/v1/queue/finish";
 // How long an endpoint that has rejected a path is not worth another try.
 const WRONG_FOR = 5000;
 

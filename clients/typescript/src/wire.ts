@@ -5,7 +5,6 @@ import { kindOf, requireObject, requireString } from "./arguments.js";
 import {
   ClaimLost,
   ConclaveError,
-  hasReason,
   invalid,
   LockLost,
   type Loss,
@@ -57,23 +56,15 @@ export interface WireError {
   metadata?: Record<string, string>;
 }
 
-/** A member has rejected a field or a method that it lacks. */
-function tooOld(message: string): ConclaveError {
-  return new ConclaveError(`a member is too old for this call; finish the upgrade (${message})`, "UPGRADE_UNFINISHED");
-}
-
-/** Rethrows the error of a call whose method older members lack. */
-export function rejectTooOld(error: unknown): never {
-  throw hasReason(error, "UNKNOWN_METHOD") ? tooOld(error.message) : error;
-}
-
-/** Sends a request with `fields`, and repeats it without them if a member is too old to know them. */
-export function withOptional<T>(fields: object, send: (fields: object) => Promise<T>): Promise<T> {
-  return send(fields).catch((error) => (hasReason(error, "UPGRADE_UNFINISHED") ? send({}) : Promise.reject(error)));
+/** The error for a server that lacks a method, or a field of a request or a response. */
+export function tooOld(detail: string): ConclaveError {
+  const message = `this client needs Conclave 0.1.7 or later; upgrade the servers (${detail})`;
+  return new ConclaveError(message, "UPGRADE_UNFINISHED");
 }
 
 export function decodeError(body: WireError): ConclaveError {
-  if (body.reason === "INVALID_ARGUMENT" && body.message.includes("unrecognized field")) return tooOld(body.message);
+  const isUnknownField = body.reason === "INVALID_ARGUMENT" && body.message.includes("unrecognized field");
+  if (isUnknownField || body.reason === "UNKNOWN_METHOD") return tooOld(body.message);
   const reason = body.reason || (ETCD_REASONS.get(body.message) ?? "");
   const byCode = TEMPORARY_CODES.includes(body.code) ? Unavailable : ConclaveError;
   const kind = reason in SESSION_ENDS ? SessionLost : (BY_REASON[reason] ?? byCode);

@@ -4,7 +4,7 @@ import { Batcher } from "./batcher.js";
 import { now } from "./clock.js";
 import { warnOfSeconds } from "./durations.js";
 import { type Engine, STOP_TIMEOUT } from "./engine.js";
-import { describe, hasReason, invalid, WaitTimeout } from "./errors.js";
+import { describe, invalid, WaitTimeout } from "./errors.js";
 import {
   ClaimedJob,
   type Job,
@@ -20,7 +20,7 @@ import { type Outcome, report } from "./report.js";
 import type { Session } from "./session.js";
 import { abortable, onAbort, pause, settles } from "./signals.js";
 import { after, keepingAlive, nextTurn } from "./timers.js";
-import { millis } from "./wire.js";
+import { millis, tooOld } from "./wire.js";
 
 /**
  * Returning completes the job: text or bytes become its result, and other values do as JSON. A result
@@ -184,8 +184,7 @@ export class Worker implements AsyncDisposable {
       );
     } catch (error) {
       if (signal.aborted) return;
-      const isTooOld = this.#queues.hasSeveral && hasReason(error, "UPGRADE_UNFINISHED");
-      if (isTooOld || !engine.isTransient(error)) throw error;
+      if (!engine.isTransient(error)) throw error;
       engine.logger.warn(`failed to claim jobs of ${this.#queues.label}; retrying: ${describe(error)}`);
       await pause(500, signal);
     }
@@ -194,7 +193,7 @@ export class Worker implements AsyncDisposable {
   async #take(free: number, waitMs: number, signal: AbortSignal): Promise<void> {
     const session = await this.#engine.session(signal);
     const body = {
-      ...this.#queues.field,
+      queues: this.#queues.names,
       max: Math.min(free, this.#takeMax),
       timeout_ms: this.#runner.heartbeatTimeoutMs,
     };
@@ -203,6 +202,11 @@ export class Worker implements AsyncDisposable {
       undo: (request) => withdraw(session, body, request),
     });
     if (jobs.length === 0 && waitMs === 0) throw new WaitTimeout("no job is ready");
+    if (jobs.some((it) => it.progress === undefined)) {
+      // The cluster would reject some of their reports, which costs the session.
+      void session.giveBack(release(session, jobs));
+      throw tooOld("the cluster has not finished its upgrade");
+    }
     const last = jobs.at(-1);
     if (last) this.#queues.endTurn(last.job.queue);
     await this.#startAll(session, jobs, signal);
@@ -302,10 +306,6 @@ async function complete(session: Session, results: Result[]): Promise<boolean[]>
 async function withdraw(session: Session, body: object, request: number): Promise<void> {
   await session.repeat("/v1/session/withdraw", () => session.requestFields(request));
   const again = (): object => ({ ...body, wait_ms: 0, ...session.requestFields(request) });
-  const { jobs } = await session.repeat<{ jobs: TakenJob[] }>(TAKE, again).catch((error) => {
-    // A cluster that cannot take from several queues has claimed nothing.
-    if (hasReason(error, "UPGRADE_UNFINISHED")) return { jobs: [] };
-    throw error;
-  });
+  const { jobs } = await session.repeat<{ jobs: TakenJob[] }>(TAKE, again);
   await release(session, jobs);
 }

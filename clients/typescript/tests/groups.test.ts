@@ -148,33 +148,20 @@ test("wrong arguments for groups change nothing", async (t) => {
   assert.equal(await queue.settings(), undefined);
 });
 
-test("with an old member, a group's snooze delays its job within the same range, and the rest fails", async (t) => {
+test("a group's snooze lasts from a second to a day", async (t) => {
   const delays = new Map<number, number>();
-  const endpoints = await proxy(t, cluster.endpoint, (path, body) => {
-    if (/_groups?$/.test(path)) return { code: 12, reason: "UNKNOWN_METHOD", message: "no such method" };
-    if (/"group":true|"group_rate"/.test(body)) {
-      return { code: 3, reason: "INVALID_ARGUMENT", message: "unrecognized field name" };
-    }
+  const endpoints = await proxy(t, cluster.endpoint, (_, body) => {
     const { snoozes, number } = JSON.parse(body || "{}");
     if (snoozes) delays.set(number.request, snoozes[0].delay_ms);
     return undefined;
   });
   const client = cluster.connect(t, { endpoints });
-  const queue = client.queue("old");
+  const queue = client.queue("range");
   await queue.put("", { group: "acme", attempts: 1 });
   const snoozes = [-5000, LONG, Date.now()].map((ms) => new Snooze(ms, { group: true }));
   const drained = await drain(queue, () => snoozes.length > 0 && Promise.reject(snoozes.shift()));
   assert.deepEqual(drained, { ...NONE, completed: 1, snoozed: 3 });
   assert.deepEqual([...delays.values()], [1000, LONG, DAY]);
-  assert.equal(client.log.filter((it) => it.includes("only its own job")).length, 1);
-
-  const calls = [queue.configure({ groupRate: 5 }), queue.pauseGroup("acme"), queue.groups()];
-  await Promise.all(calls.map((call) => assert.rejects(call, { reason: "UPGRADE_UNFINISHED" })));
-  // Programs pass back what they have read, which now includes a group rate of zero.
-  await queue.configure({ unordered: true });
-  await queue.configure({ ...(await queue.settings()), attempts: 3, unordered: false });
-  const settings = await queue.settings();
-  assert.deepEqual([settings?.attempts, settings?.unordered], [3, false]);
   await client.close();
 });
 

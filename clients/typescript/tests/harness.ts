@@ -77,11 +77,6 @@ export class Cluster {
     return new Cluster(cluster.environment);
   }
 
-  /** A server that ends with the test. It is founded at the previous apply version, and holds the upgrade. */
-  static async startHeld(t: TestContext): Promise<Cluster> {
-    return (await Cluster.serve(t, ["a"], () => ["--hold-upgrade"]))[0];
-  }
-
   /** The members of one cluster, each with flags of its own. They end with the test. */
   static async serve(t: TestContext, names: string[], flagsOf: (name: string) => string[]): Promise<Cluster[]> {
     const addresses = await Promise.all(names.map(freeAddresses));

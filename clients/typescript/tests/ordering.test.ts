@@ -142,25 +142,15 @@ test("a change fails over until it may have begun, and is not repeated after tha
   }
 });
 
-test("a change adds up its responses, and an old member needs an upgrade", async (t) => {
+test("a change adds up its responses", async (t) => {
   const faults: ReturnType<FaultFor>[] = [
     [{ result: { numbers: ["11"], skipped: ["10"] } }, { result: { numbers: ["8"], skipped: ["9"], done: true } }],
-    { code: 12, reason: "UNKNOWN_METHOD", message: "no such method" },
   ];
   const endpoints = await proxy(t, cluster.endpoint, (path) =>
     path.endsWith("_matching") ? faults.shift() : undefined,
   );
-  const queue = cluster.connect(t, { endpoints }).queue("old");
+  const queue = cluster.connect(t, { endpoints }).queue("sums");
   assert.deepEqual(await queue.redriveMatching({ dead: true }), { count: 2, skipped: [9n, 10n] });
-  await assert.rejects(queue.cancelMatching({ dead: true }), { reason: "UPGRADE_UNFINISHED", mayHaveApplied: false });
-});
-
-test("`unordered: false` works with a member that lacks the field", async (t) => {
-  const unknown = { code: 3, reason: "INVALID_ARGUMENT", message: "invalid request: unrecognized field name 'x'" };
-  const endpoints = await proxy(t, cluster.endpoint, (_, body) => (body.includes("unordered") ? unknown : undefined));
-  const queue = cluster.connect(t, { endpoints }).queue("lacking");
-  await queue.setOrdering({ fair: true, unordered: false });
-  await assert.rejects(queue.setOrdering({ unordered: true }), { reason: "UPGRADE_UNFINISHED" });
 });
 
 test("an ordering changes only what it names, and an unordered group passes a delayed job", async (t) => {

@@ -86,7 +86,7 @@ test("a put's timeout says that the job may exist if a response is lost, and spa
   const rejection = { code: 14, reason: "NO_LEADER", message: "no leader" };
   let [isDown, hasCut] = [false, false];
   const endpoints = await proxy(t, cluster.endpoint, (path, body) => {
-    if (!isDown || !path.endsWith("/submit")) return undefined;
+    if (!isDown || !path.endsWith("/put")) return undefined;
     if (body.includes(btoa("hung"))) return "hung";
     if (hasCut || !body.includes(btoa("cut"))) return rejection;
     hasCut = true;
@@ -106,7 +106,7 @@ test("a put's timeout says that the job may exist if a response is lost, and spa
 test("a put is repeated after a proxy's own status for a failed server, and applies once", async (t) => {
   // Cloudflare's statuses for a broken response and for a late one.
   const statuses = [520, 524];
-  const endpoints = await proxy(t, cluster.endpoint, (path) => (path.endsWith("/submit") ? statuses.pop() : undefined));
+  const endpoints = await proxy(t, cluster.endpoint, (path) => (path.endsWith("/put") ? statuses.pop() : undefined));
   await cluster.connect(t, { endpoints }).queue("forwarded").put("", { timeoutMs: LONG });
   await cluster.jobs("forwarded", { ready: 1 });
 });
@@ -184,7 +184,7 @@ test("closing the client during a release is no loss", async (t) => {
 
 test("releases, reports and cancellations outlast a lost response and a missing route", async (t) => {
   const faults = new Map<string, ("cut" | "unrouted")[]>(
-    ["/v1/lock/release", "/v1/lock/cancel", "/v1/queue/complete"].map((it) => [it, ["cut", "unrouted", "unrouted"]]),
+    ["/v1/lock/release", "/v1/lock/cancel", "/v1/queue/finish"].map((it) => [it, ["cut", "unrouted", "unrouted"]]),
   );
   const endpoints = await proxy(t, cluster.endpoint, (path) => faults.get(path)?.shift());
   const [client, stop] = [cluster.connect(t, { endpoints }), new AbortController()];
@@ -230,7 +230,7 @@ for (const isAwaited of [true, false]) {
   test(`a completion that is rejected after a stop timed out gives the job back (awaited: ${isAwaited})`, async (t) => {
     let reports = 0;
     const endpoints = await proxy(t, cluster.endpoint, (path) =>
-      path.endsWith("/complete") && ++reports === 1 ? "hung" : undefined,
+      path.endsWith("/finish") && ++reports === 1 ? "hung" : undefined,
     );
     const queue = cluster.connect(t, { endpoints }).queue(`rejected-${isAwaited}`);
     await cluster.cli("queue", "create", queue.name, "--jobs-max=1");
@@ -251,7 +251,7 @@ for (const isAwaited of [true, false]) {
 test("a worker takes a bounded number of jobs while completions are unconfirmed, and a stop waits for them", async (t) => {
   let [rejected, isRouted] = [0, false];
   const endpoints = await proxy(t, cluster.endpoint, (path) => {
-    if (isRouted || !path.endsWith("/complete")) return undefined;
+    if (isRouted || !path.endsWith("/finish")) return undefined;
     rejected++;
     return "unrouted";
   });
@@ -279,7 +279,7 @@ test("a worker takes a bounded number of jobs while completions are unconfirmed,
 test("hung reports of jobs delay no release", async (t) => {
   let [started, hung, isHung] = [0, 0, false];
   const endpoints = await proxy(t, cluster.endpoint, (path) => {
-    if (!isHung || !path.endsWith("/complete")) return undefined;
+    if (!isHung || !path.endsWith("/finish")) return undefined;
     hung++;
     return "hung";
   });

@@ -70,7 +70,7 @@ test("a slot loop keeps its lost session until that could expire", async (t) => 
   const [paths, expired] = [[] as string[], { code: 5, reason: "SESSION_EXPIRED", message: "expired" }];
   const endpoints = await proxy(t, cluster.endpoint, (path) => {
     paths.push(path);
-    return path.endsWith("/submit") ? expired : undefined;
+    return path.endsWith("/put") ? expired : undefined;
   });
   const client = cluster.connect(t, { endpoints });
   const slots = client.slots("keeping", 2);
@@ -85,12 +85,11 @@ test("a slot loop keeps its lost session until that could expire", async (t) => 
   });
 });
 
-test("a leader with a priority resigns as failed, unless it was stopping or the member is old", async (t) => {
-  const refusal = { code: 3, reason: "INVALID_ARGUMENT", message: "unrecognized field name 'failed'" };
+test("a leader with a priority resigns as failed, unless it was stopping", async (t) => {
   const flags: boolean[] = [];
   const endpoints = await proxy(t, cluster.endpoint, (path, body) => {
-    if (path.endsWith("/resign")) flags.push(JSON.parse(body).failed ?? false);
-    return body.includes('"failed"') && body.includes('"old"') ? refusal : undefined;
+    if (path.endsWith("/resign")) flags.push(JSON.parse(body).failed);
+    return undefined;
   });
   const client = cluster.connect(t, { endpoints });
   const resignations = async (name: string, priority: number, stop?: AbortController): Promise<boolean[]> => {
@@ -103,7 +102,6 @@ test("a leader with a priority resigns as failed, unless it was stopping or the 
     return flags.splice(0);
   };
   assert.deepEqual(await resignations("sick", 1), [true]);
-  assert.deepEqual(await resignations("old", 1), [true, false]);
   assert.deepEqual(await resignations("unranked", 0), [false]);
   assert.deepEqual(await resignations("stopping", 1, new AbortController()), [false]);
 });
@@ -130,12 +128,4 @@ test("a minimum hold is a try for one exclusive lock", async (t) => {
   await assert.rejects(client.lock(["cron", "b"], { atLeastMs }), { reason: "INVALID_ARGUMENT" });
   for (const ran of [true, false]) assert.equal(await client.tryLock("cron", { atLeastMs }, () => {}), ran);
   await assert.rejects(client.lock("cron", { atLeastMs }), WaitTimeout);
-});
-
-test("an old member gets a minimum hold only if there is one", async (t) => {
-  const refusal = { code: 3, reason: "INVALID_ARGUMENT", message: "unrecognized field name 'at_least_ms'" };
-  const endpoints = await proxy(t, cluster.endpoint, (_, body) => (body.includes("at_least") ? refusal : undefined));
-  const client = cluster.connect(t, { endpoints });
-  await client.lock("old", { atLeastMs: 0 }, () => {});
-  await assert.rejects(client.lock("old", { atLeastMs: 0.1 }), { reason: "UPGRADE_UNFINISHED" });
 });

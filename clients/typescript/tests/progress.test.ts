@@ -6,7 +6,7 @@ import { type TestContext, test } from "node:test";
 import { isDeepStrictEqual } from "node:util";
 import { type Client, type Job, type JobRef, Permanent, type Queue, Snooze } from "conclave-client";
 import { drain } from "conclave-client/testing";
-import { aborted, Cluster, eventually, LONG, TIMEOUT } from "./harness.js";
+import { aborted, Cluster, eventually, LONG } from "./harness.js";
 import { type FaultFor, proxy } from "./http-proxy.js";
 
 type Request = { progress?: { value: string }[] };
@@ -18,7 +18,7 @@ const keepResultMs = LONG;
 async function observed(t: TestContext, faultFor?: FaultFor): Promise<Client & { log: string[]; sent: Request[] }> {
   const [sent, seen] = [[] as Request[], new Set<number>()];
   const endpoints = await proxy(t, cluster.endpoint, (path, body) => {
-    if (!path.endsWith("/complete") || !body.startsWith('{"progress"')) return undefined;
+    if (!path.endsWith("/finish") || !body.startsWith('{"progress"')) return undefined;
     const request = JSON.parse(body);
     // A slow machine may repeat a request.
     if (!seen.has(request.number.request)) sent.push(request);
@@ -217,26 +217,4 @@ test("nothing is sent for a claim that has ended", async (t) => {
   for (const job of [completed, cancelled, running]) job.setProgress(2);
   await saved(client.queue("ended").job(running.number), 2);
   assert.equal(client.sent.at(-1)?.progress?.length, 1);
-});
-
-test("before the upgrade is finished, progress stays in its attempt, and only the search fails", async (t) => {
-  const [held, bodies] = [await Cluster.startHeld(t), [] as string[]];
-  const endpoints = await proxy(t, held.endpoint, (_, body) => void bodies.push(body));
-  const [client, seen] = [held.connect(t, { endpoints }), [] as unknown[]];
-  const queue = client.queue("held");
-  const ref = queue.job(await queue.put("", { keepResultMs }));
-  await drain(queue, (job) => {
-    seen.push(job.progress);
-    job.setProgress(job.attempt);
-    assert.equal(job.progress, 2);
-  });
-  assert.deepEqual(seen, [undefined, undefined]);
-  assert.doesNotMatch(bodies.join(), /"progress"/);
-  assert.equal(client.log.filter((it) => it.includes("progress of jobs is not saved")).length, 1);
-  assert.equal(`${await ref.result({ waitMs: TIMEOUT })}`, "");
-  const status = await ref.status();
-  assert.deepEqual([status?.status, status?.finishedAt], ["DONE", undefined]);
-  await assert.rejects(queue.find({ finished: true }).next(), { reason: "UPGRADE_UNFINISHED" });
-  // Otherwise it would try to reach a server that has ended.
-  await client.close();
 });

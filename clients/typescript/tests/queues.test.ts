@@ -26,7 +26,7 @@ test("concurrent puts get their own numbers and results, and a bad one fails alo
 test("only small puts that are independent of others share a request", async (t) => {
   let requests = 0;
   const endpoints = await proxy(t, cluster.endpoint, (path) => {
-    if (path.endsWith("/submit")) requests++;
+    if (path.endsWith("/put")) requests++;
     return undefined;
   });
   const queue = cluster.connect(t, { endpoints }).queue("merged");

@@ -101,16 +101,14 @@ test("a hold outlives its process, which a pin does not keep alive", async (t) =
   await assert.rejects(gc.hold("backup", { at, ttlMs: LONG }), { reason: "TIMESTAMP_TOO_OLD", metadata });
 });
 
-test("an old member needs an upgrade, after which the same session pins", async (t) => {
-  let isOld = true;
-  const unknown = { code: 12, reason: "UNKNOWN_METHOD", message: "no such method" };
+test("a session pins after its first pin was rejected", async (t) => {
+  let isRouted = false;
   const endpoints = await proxy(t, cluster.endpoint, (path) =>
-    isOld && /safe_point/.test(path) ? unknown : undefined,
+    isRouted || !/safe_point/.test(path) ? undefined : "unrouted",
   );
-  const gc = cluster.connect(t, { endpoints }).safePoint("old");
-  const calls = [gc.pin(String), gc.hold("a", { at: 1n, ttlMs: LONG }), gc.release("a"), gc.advance(all), gc.get()];
-  await Promise.all(calls.map((it) => assert.rejects(it, { reason: "UPGRADE_UNFINISHED" })));
-  isOld = false;
+  const gc = cluster.connect(t, { endpoints }).safePoint("rejected");
+  await assert.rejects(gc.pin(String), { reason: "UNROUTED" });
+  isRouted = true;
   await gc.pin(async (start) => assert.ok((await gc.advance(all)) <= start));
 });
 

@@ -4,7 +4,6 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Client, router, type SeveralQueuesOptions, Task } from "conclave-client";
 import { aborted, Cluster, eventually, TIMEOUT } from "./harness.js";
-import { proxy } from "./http-proxy.js";
 
 const cluster = await Cluster.start();
 
@@ -49,32 +48,6 @@ test("one router runs the tasks of several queues", async (t) => {
   for (const task of tasks) {
     assert.equal(await task.result(client, await task.enqueue(client, {}), { waitMs: TIMEOUT }), task.queue);
   }
-});
-
-test("with an old member, a worker for several queues fails, and one for a single queue works", async (t) => {
-  const rejection = { code: 3, reason: "INVALID_ARGUMENT", message: "unrecognized field name" };
-  const endpoints = await proxy(t, cluster.endpoint, (_, body) => (body.includes('"queues"') ? rejection : undefined));
-  const client = cluster.connect(t, { endpoints });
-  const worker = client.work(["p", "q"], () => {}, { signal: AbortSignal.timeout(TIMEOUT) });
-  await assert.rejects(worker.done, { reason: "UPGRADE_UNFINISHED" });
-  assert.equal(await served(client, "pp", "p"), "p");
-  await client.close();
-});
-
-test("stopping a worker whose take an old member rejects keeps the session", async (t) => {
-  const [stop, repeated] = [new AbortController(), new AbortController()];
-  const endpoints = await proxy(t, cluster.endpoint, (_, body) => {
-    if (!body.includes('"queues"')) return undefined;
-    (stop.signal.aborted ? repeated : stop).abort();
-    return { code: 3, reason: "INVALID_ARGUMENT", message: "unrecognized field name" };
-  });
-  const client = cluster.connect(t, { endpoints });
-  const lock = await client.lock("beside-an-old-member");
-  await client.work(["p", "q"], () => {}, { signal: stop.signal }).done;
-  await eventually("the repeated take", () => repeated.signal.aborted);
-  assert.equal(await served(client, "pp", "p"), "p");
-  assert.equal(lock.signal.aborted, false);
-  await client.close();
 });
 
 test("a wrong list of queues is rejected at once", (t) => {

@@ -20,7 +20,7 @@ assert.throws(() => new Task("send", { schema: Mail, parse: Mail.parse }), /excl
 const typed = new Task<z.output<typeof Mail>, string, z.input<typeof Mail>>("send", { schema: Mail });
 typed.job({ to: "ann" });
 
-// With `parse`, a task has one type of arguments, as in 0.1.6.
+// With `parse`, a task has one type of arguments.
 const parsed = new Task("send", { parse: Mail.parse });
 const jobOf = <A extends object, R>(task: Task<A, R>, args: A) => task.job(args);
 jobOf(parsed satisfies Task<z.output<typeof Mail>>, { to: "ann", copies: 1 });

@@ -53,7 +53,6 @@ final class Claims {
     }
   }
 
-  /** The list of a member before 0.1.5 covers no claim. */
   synchronized void onAttached(JsonNode attached) {
     long upTo = attached.path("claims_up_to").asLong();
     if (upTo < listedUpTo) {

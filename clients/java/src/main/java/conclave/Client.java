@@ -137,8 +137,7 @@ public final class Client implements AutoCloseable {
    * Like {@link JobQueue#worker} for 1 to 100 queues, which share the concurrency. Those with ready
    * jobs take turns, and priorities count only within a queue. Repeated names are dropped.
    *
-   * <p>It needs write permission for all of them. With more than one, {@link Worker#run} fails with
-   * {@code UPGRADE_UNFINISHED} until all members run 0.1.7.
+   * <p>It needs write permission for all of them.
    */
   public Worker worker(List<String> queues, int concurrency, Worker.Handler handler) {
     return new Worker(

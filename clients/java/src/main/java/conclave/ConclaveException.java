@@ -16,8 +16,7 @@ public class ConclaveException extends RuntimeException {
           "TOO_MANY_JOBS",
           "TOO_MANY_LOCKS",
           "TOO_MANY_WAITS",
-          "UNROUTED",
-          "UPGRADE_UNFINISHED");
+          "UNROUTED");
 
   private final String reason;
   final HashMap<String, String> metadata = new HashMap<>();

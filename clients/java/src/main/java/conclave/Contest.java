@@ -63,21 +63,6 @@ record Contest(Client client, String method, List<String> names, Map<String, Obj
       throws InterruptedException {
     Session session = client.session();
     String party = isLock() ? session.holdings.enclosingParty() : null;
-    try {
-      return attempt(session, party, wait, kind);
-    } catch (ConclaveException e) {
-      // A member before 0.1.3 rejects the field.
-      if (party != null
-          && e.is("INVALID_ARGUMENT", "UPGRADE_UNFINISHED")
-          && e.getMessage().contains("party")) {
-        return attempt(session, null, wait, kind);
-      }
-      throw e;
-    }
-  }
-
-  private <G extends Grant> G attempt(
-      Session session, String party, long wait, Function<Won, G> kind) throws InterruptedException {
     String owner = newOwner();
     try (var request = new Request(session)) {
       var fields = Wire.with(body, "owner", owner, "party", party);

@@ -5,7 +5,6 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
 import java.util.List;
-import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
 import java.util.concurrent.ExecutionException;
@@ -32,24 +31,26 @@ public final class Election {
   final Client client;
   final String name;
 
-  /** Empty for priority 0, since older members reject these fields. */
-  private final Map<String, Object> rank;
+  private final int priority;
+
+  /** In milliseconds, or null for never. */
+  private final Long preemptAfter;
 
   Election(Client client, String name) {
-    this(client, name, Map.of());
+    this(client, name, 0, null);
   }
 
-  private Election(Client client, String name, Map<String, Object> rank) {
+  private Election(Client client, String name, int priority, Long preemptAfter) {
     this.client = client;
     this.name = name;
-    this.rank = rank;
+    this.priority = priority;
+    this.preemptAfter = preemptAfter;
   }
 
   /**
    * A copy whose campaigns and leader loops have this priority. Waiters with a higher one lead
-   * first, and ties are FIFO. The default is 0; any other needs servers of version 0.1.4. If a
-   * service throws twice while it is not stepping down, its value is benched: for a while, it waits
-   * without its priority.
+   * first, and ties are FIFO. The default is 0. If a service throws twice while it is not stepping
+   * down, its value is benched: for a while, it waits without its priority.
    */
   public Election withPriority(int priority) {
     return ranked(priority, null);
@@ -146,15 +147,14 @@ public final class Election {
   }
 
   boolean hasPriority() {
-    return !rank.isEmpty();
+    return priority > 0;
   }
 
   private Election ranked(int priority, Long preemptAfter) {
     if (priority < 0) {
       throw new IllegalArgumentException("the priority is negative: " + priority);
     }
-    var fields = Wire.object("priority", priority, "preempt_after_ms", preemptAfter);
-    return new Election(client, name, priority == 0 ? Map.of() : fields);
+    return new Election(client, name, priority, preemptAfter);
   }
 
   private Leader requestTransfer(byte[] to, long within) throws InterruptedException {
@@ -164,18 +164,16 @@ public final class Election {
     Transport transport = client.transport;
     long period = within + TRANSFER_PATIENCE + transport.timeout;
     // Only a term keeps a retry from ending the successor's term too.
-    Client.Calls<JsonNode> call =
+    JsonNode response =
         term == 0
-            ? () -> transport.await(method, () -> body, 0, transport.closed, null)
-            : () -> transport.callWhileReachable(method, body, period);
-    return leaderOf(Wire.callNew(call)).orElseThrow();
+            ? transport.await(method, () -> body, 0, transport.closed, null)
+            : transport.callWhileReachable(method, body, period);
+    return leaderOf(response).orElseThrow();
   }
 
   private Contest contest(String value) {
-    return new Contest(
-        client,
-        "election/campaign",
-        List.of(name),
-        Wire.with(rank, "name", name, "value", value.getBytes(UTF_8)));
+    var rank = Wire.object("priority", priority, "preempt_after_ms", preemptAfter);
+    var body = Wire.with(rank, "name", name, "value", value.getBytes(UTF_8));
+    return new Contest(client, "election/campaign", List.of(name), body);
   }
 }

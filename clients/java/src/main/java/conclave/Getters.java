@@ -6,8 +6,8 @@ import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.stream.IntStream;
 
 /**
- * Adds the values of records' getters to a task's arguments, since workers in other languages have
- * relied on them since 0.1.3. They only fill in what is missing or null, so no component is lost.
+ * Adds the values of records' getters to a task's arguments, since workers in other languages may
+ * need them. They only fill in what is missing or null, so no component is lost.
  */
 final class Getters {
   static final String WARNING =

@@ -64,8 +64,8 @@ public sealed class Grant implements AutoCloseable permits Leadership {
 
   /**
    * Why it is no longer held. Makes no call. Expiry shows here before the cluster can grant the
-   * lock to another, even after a pause of the JVM; a forced release shows shortly after, and with
-   * servers of version 0.1.5 always within the TTL.
+   * lock to another, even after a pause of the JVM; a forced release shows shortly after, and
+   * always within the TTL.
    */
   public Optional<Loss> loss() {
     return Optional.ofNullable(lost.getNow(ended.getNow(session.loss())));

@@ -50,7 +50,7 @@ final class Groups {
   }
 
   private JsonNode call(String method, Map<String, Object> body) throws InterruptedException {
-    return Wire.callNew(() -> transport.call(method, Wire.with(body, "queue", queue)));
+    return transport.call(method, Wire.with(body, "queue", queue));
   }
 
   private static List<GroupInfo> groupsOf(JsonNode page) {

@@ -83,7 +83,7 @@ public final class Job {
     return taken.path("snoozes").asInt();
   }
 
-  /** By the cluster's clock. Servers before 0.1.7 do not send it. */
+  /** By the cluster's clock. */
   public Optional<Instant> enqueuedAt() {
     return Wire.instant(taken.path("enqueued_ms"));
   }
@@ -170,8 +170,8 @@ public final class Job {
    * waits, and any thread may call it. The latest value is saved about once a second, and with a
    * failure, a snooze or a stop. So after a crash, the job repeats its last steps.
    *
-   * <p>If the cluster has no space for it, or has not finished its upgrade to 0.1.7, the value is
-   * not saved, which is logged once per session.
+   * <p>If the cluster has no space for it, the value is not saved, which is logged once per
+   * session.
    *
    * @throws IllegalArgumentException unless Jackson can write it as at most 1,024 bytes of JSON
    */
@@ -196,7 +196,7 @@ public final class Job {
     }
     var extension = Wire.object("claim", claim, "timeout_ms", Time.millis(timeout));
     var body = Wire.object("extensions", List.of(extension));
-    if (!session.ask("queue/complete", body, Transport.Kind.ORDINARY).path("stale").isEmpty()) {
+    if (!session.ask("queue/finish", body, Transport.Kind.ORDINARY).path("stale").isEmpty()) {
       throw staleError();
     }
   }
@@ -244,16 +244,11 @@ public final class Job {
     }
   }
 
-  /** If not, the cluster would reject a request that has progress. */
-  boolean canSaveProgress() {
-    return taken.hasNonNull("progress");
-  }
-
   /** The latest values of those jobs that have set one, for a request. Null if there is none. */
   static List<Map<String, Object>> progressOf(Collection<Job> jobs) {
     List<Map<String, Object>> updates =
         jobs.stream()
-            .filter(it -> it.progress != null && it.canSaveProgress())
+            .filter(it -> it.progress != null)
             .map(it -> Wire.object("claim", it.claim, "value", it.progress))
             .toList();
     return updates.isEmpty() ? null : updates;
@@ -288,20 +283,17 @@ public final class Job {
     isSnoozed = check(giveUp(List.of(this), Wire.object("snoozes", List.of(snooze))));
   }
 
-  /**
-   * The job must not stay claimed for lack of a new member or permission, so it is then snoozed
-   * alone.
-   */
+  /** The job must not stay claimed for lack of permission, so it is then snoozed alone. */
   void snoozeGroup(long millis) throws InterruptedException {
     var snooze = Wire.object("claim", claim, "delay_ms", millis, "group", true);
     try {
       isSnoozed = check(reportUnfinished(List.of(this), Wire.object("snoozes", List.of(snooze))));
     } catch (ConclaveException e) {
-      if (!e.is("UPGRADE_UNFINISHED", "PERMISSION_DENIED")) {
+      if (!e.is("PERMISSION_DENIED")) {
         throw e;
       }
       snooze(millis);
-      if (session.groupSnoozeWarnings.add(e.reason())) {
+      if (!session.hasWarnedOfGroupSnooze.getAndSet(true)) {
         Log.warn("failed to snooze a group, so only " + this + " is snoozed: " + e.getMessage());
       }
     }
@@ -341,7 +333,7 @@ public final class Job {
 
   private static JsonNode report(Session session, Map<String, Object> body)
       throws InterruptedException {
-    return session.ask("queue/complete", body, Transport.Kind.REPORT);
+    return session.ask("queue/finish", body, Transport.Kind.REPORT);
   }
 
   /** Returns whether the cluster has accepted the outcome. */

@@ -11,7 +11,7 @@ import java.util.Map;
  * one, which would replace the first.
  */
 public final class JobFilter {
-  /** Has only what was set, since older members may not know the other fields. */
+  /** Has only the conditions that were set. */
   final Map<String, Object> fields;
 
   private final Map<String, String> headers;
@@ -56,7 +56,7 @@ public final class JobFilter {
   /**
    * Selects among the done and cancelled jobs that are kept for {@link NewJob#keepResult}, instead
    * of the others. Only {@link JobQueue#find} accepts it, and only with {@link #group}, {@link
-   * #key} and {@link #body}, which sees the first 100 bytes. Needs servers of version 0.1.7.
+   * #key} and {@link #body}, which sees the first 100 bytes.
    */
   public JobFilter finished() {
     return isFinished() ? this : with("finished", true);

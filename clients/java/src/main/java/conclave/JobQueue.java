@@ -47,12 +47,12 @@ public final class JobQueue {
 
   /** Enqueues up to 1,000 jobs atomically, and returns their numbers. */
   public List<Long> putAll(List<NewJob> jobs) throws InterruptedException {
-    return submit(jobs, null);
+    return enqueue(jobs, null);
   }
 
   /** Like {@link #putAll(List)}, if the guard holds. */
   public List<Long> putAll(List<NewJob> jobs, Guard guard) throws InterruptedException {
-    return submit(jobs, Objects.requireNonNull(guard));
+    return enqueue(jobs, Objects.requireNonNull(guard));
   }
 
   /** A worker that runs up to {@code concurrency} jobs at a time, once it is {@link Worker#run}. */
@@ -118,7 +118,7 @@ public final class JobQueue {
       int count = Math.min(limit - jobs.size(), FOUND_PER_CALL);
       var body = Wire.with(filter.fields, "queue", name, "limit", count);
       body.putAll(position.get());
-      JsonNode found = Wire.callNew(() -> client.transport.call("queue/find", body));
+      JsonNode found = client.transport.call("queue/find", body);
       found.path("jobs").forEach(it -> jobs.add(new FoundJob(it)));
       position = positionAfter(filter, found);
     }
@@ -128,8 +128,7 @@ public final class JobQueue {
   /**
    * Cancels the matching jobs, including running and dead ones, and returns how many. The order
    * keeps them from starting meanwhile, with the exceptions in docs/reference/guarantees.md. After
-   * a failure, such as the loss of its member, call it again for the rest. Needs servers of version
-   * 0.1.5.
+   * a failure, such as the loss of its member, call it again for the rest.
    *
    * @throws IllegalArgumentException if the filter has no condition, or is for finished jobs
    */
@@ -169,21 +168,14 @@ public final class JobQueue {
 
   /** Like {@link #configure}, for how groups are run. */
   public void setOrdering(Ordering ordering) throws InterruptedException {
-    Map<String, Object> body = ordering.encode(name);
-    if (Boolean.FALSE.equals(body.get("unordered"))) {
-      // A member that does not know the field has no unordered groups.
-      Wire.preferring("unordered", body, it -> client.transport.call("queue/set_policy", it));
-    } else {
-      client.transport.call("queue/set_policy", body);
-    }
+    client.transport.call("queue/set_policy", ordering.encode(name));
   }
 
   /**
    * Keeps a group from starting jobs until {@link #resumeGroup}. It still accepts puts, and its
    * running jobs go on. The group need not have jobs.
    *
-   * @throws ConclaveException with {@code QUEUE_FULL} if there is no space for the pause. Like all
-   *     changes of a group, with {@code UPGRADE_UNFINISHED} until all members run 0.1.7.
+   * @throws ConclaveException with {@code QUEUE_FULL} if there is no space for the pause
    * @throws IllegalArgumentException if the name is empty
    */
   public void pauseGroup(String group) throws InterruptedException {
@@ -245,14 +237,14 @@ public final class JobQueue {
       throws InterruptedException {
     String region = zone.normalized().getId().equals("Z") ? "UTC" : zone.getId();
     client.transport.call(
-        "queue/declare",
+        "queue/schedule",
         Wire.object("name", schedule, "cron", cron, "zone", region, "job", job.encode(name)));
   }
 
   /** Like the other {@code schedule}, at an interval of at least a second. */
   public void schedule(String schedule, Duration every, NewJob job) throws InterruptedException {
     client.transport.call(
-        "queue/declare",
+        "queue/schedule",
         Wire.object("name", schedule, "every_ms", Time.millis(every), "job", job.encode(name)));
   }
 
@@ -266,12 +258,12 @@ public final class JobQueue {
     return JobSource.of(this).take(count, Time.FOREVER);
   }
 
-  private List<Long> submit(List<NewJob> jobs, Guard guard) throws InterruptedException {
+  private List<Long> enqueue(List<NewJob> jobs, Guard guard) throws InterruptedException {
     return client.traces.put(
         jobs.stream().map(it -> it.encode(name)).toList(),
         traced -> {
           var body = Wire.object("jobs", traced, "guard", Guard.encode(guard));
-          JsonNode response = client.session().ask("queue/submit", body, Transport.Kind.ORDINARY);
+          JsonNode response = client.session().ask("queue/put", body, Transport.Kind.ORDINARY);
           return Wire.longs(response.path("numbers"));
         });
   }

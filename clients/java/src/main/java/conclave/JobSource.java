@@ -57,7 +57,7 @@ final class JobSource {
    * fails or is interrupted, it leaves none claimed.
    */
   List<Job> take(int count, long limit) throws InterruptedException {
-    Map<String, Object> body = Wire.with(names(), "max", count);
+    Map<String, Object> body = Wire.object("queues", inTurn(), "max", count);
     Optional<List<Job>> taken =
         client.takes.run(Set.copyOf(queues), limit, wait -> send(body, wait));
     if (taken.isPresent() && !isInOrder) {
@@ -67,25 +67,15 @@ final class JobSource {
     return taken.orElse(List.of());
   }
 
-  /** Whether a worker takes again. The upgrade that several queues need may be weeks away. */
-  boolean outlasts(ConclaveException error) {
-    boolean lacksUpgrade = queues.size() > 1 && error.is("UPGRADE_UNFINISHED");
-    return !lacksUpgrade && client.outlasts(error);
-  }
-
   @Override
   public String toString() {
     return String.join(", ", queues);
   }
 
-  /** Members before 0.1.7 know only the field for one queue. */
-  private Map<String, Object> names() {
-    if (queues.size() == 1) {
-      return Wire.object("queue", queues.get(0));
-    }
+  private List<String> inTurn() {
     var rotated = new ArrayList<>(queues);
     Collections.rotate(rotated, -first);
-    return Wire.object("queues", rotated);
+    return rotated;
   }
 
   private Optional<List<Job>> send(Map<String, Object> body, long wait)
@@ -94,7 +84,13 @@ final class JobSource {
     try (var request = new Request(session)) {
       JsonNode response =
           request.await("queue/take", body, wait, () -> undoTake(session, request, body));
-      return Optional.of(jobsOf(session, response)).filter(jobs -> !jobs.isEmpty());
+      List<Job> jobs = jobsOf(session, response);
+      if (!jobs.isEmpty() && !response.at("/jobs/0").has("progress")) {
+        // The cluster would reject some of their reports, which costs the session.
+        Job.release(jobs);
+        throw Wire.tooOld("the cluster has not finished its upgrade");
+      }
+      return jobs.isEmpty() ? Optional.empty() : Optional.of(jobs);
     }
   }
 
@@ -107,8 +103,7 @@ final class JobSource {
           request.send("queue/take", () -> Wire.with(body, "wait_ms", 0), Transport.Kind.REPORT);
       Job.release(jobsOf(session, response));
     } catch (ConclaveException e) {
-      // A cluster that cannot take from several queues has claimed nothing either.
-      if (!e.is("CANCELLED", "UPGRADE_UNFINISHED")) {
+      if (!e.is("CANCELLED")) {
         throw e;
       }
     }

@@ -5,14 +5,14 @@ import java.time.Instant;
 import java.util.Optional;
 import java.util.stream.Stream;
 
-/**
- * What had become of a job when it was read. Its times are by the cluster's clock. Servers before
- * 0.1.7 send no times, progress or snoozes, and no group or key of a finished job.
- */
+/** What had become of a job when it was read. Its times are by the cluster's clock. */
 public sealed class JobStatus permits FoundJob {
   final JsonNode info;
 
   JobStatus(JsonNode info) {
+    if (!info.has("enqueued_ms")) {
+      throw Wire.tooOld("the status of a job is incomplete");
+    }
     this.info = info;
   }
 

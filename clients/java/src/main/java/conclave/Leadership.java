@@ -53,10 +53,7 @@ public sealed class Leadership extends Grant permits Slot {
 
   @Override
   JsonNode sendRelease(Request request, Map<String, Object> body) throws InterruptedException {
-    return hasFailed
-        ? Wire.preferring(
-            "failed", Wire.with(body, "failed", true), it -> super.sendRelease(request, it))
-        : super.sendRelease(request, body);
+    return super.sendRelease(request, Wire.with(body, "failed", hasFailed));
   }
 
   void askToStepDown() {

@@ -53,7 +53,7 @@ public final class LockSpec {
   /**
    * A minimum hold: the lock is not granted again until this long after the grant, even if it is
    * released or its session ends. Such a request never waits, so pass it to {@link
-   * Client#tryLock(LockSpec, Duration)} with a wait of zero. Needs servers of version 0.1.5.
+   * Client#tryLock(LockSpec, Duration)} with a wait of zero.
    *
    * @param time at most 24 hours; zero for none
    * @throws IllegalArgumentException unless this is a single exclusive lock
@@ -75,11 +75,14 @@ public final class LockSpec {
   }
 
   Contest contest(Client client) {
-    // Older members reject the minimum hold even if it is zero.
-    var options = Wire.object("lock_delay_ms", delay, "at_least_ms", atLeast > 0 ? atLeast : null);
+    var options = Wire.object("lock_delay_ms", delay);
     List<String> names = locks.stream().map(it -> (String) it.get("name")).toList();
     return isMutex()
-        ? new Contest(client, "lock/acquire", names, Wire.with(options, "name", name()))
+        ? new Contest(
+            client,
+            "lock/acquire",
+            names,
+            Wire.with(options, "name", name(), "at_least_ms", atLeast))
         : new Contest(client, "lock/acquire_set", names, Wire.with(options, "locks", locks));
   }
 

@@ -35,7 +35,7 @@ final class MatchingCall {
       throw new IllegalArgumentException("finished jobs cannot be cancelled or redriven");
     }
     var call = new MatchingCall(queue, method, filter);
-    Wire.callNew(call::send);
+    call.send();
     return call;
   }
 
@@ -47,7 +47,7 @@ final class MatchingCall {
     return List.copyOf(skipped);
   }
 
-  private JsonNode send() throws InterruptedException {
+  private void send() throws InterruptedException {
     long end = Time.now() + transport.timeout;
     // The probe leaves a hung member, which would make the outcome unknown.
     for (int failures = 0; Time.within(end - Time.now(), transport::isReachable); failures++) {
@@ -55,7 +55,8 @@ final class MatchingCall {
         throw Transport.closedError();
       }
       try {
-        return attempt();
+        attempt();
+        return;
       } catch (ConclaveException e) {
         e.mayHaveApplied |= hasBegun;
         if (e.is("INTERRUPTED")) {
@@ -69,7 +70,7 @@ final class MatchingCall {
     throw transport.overdue(false);
   }
 
-  private JsonNode attempt() throws InterruptedException {
+  private void attempt() throws InterruptedException {
     var over = new CompletableFuture<Void>();
     heard = Time.now();
     Background.eachSecond(() -> endIfSilent(over), over);
@@ -80,7 +81,6 @@ final class MatchingCall {
       if (!last.at("/result/done").asBoolean()) {
         throw new UnavailableException("", "the response to " + method + " ended early", true);
       }
-      return last;
     } finally {
       over.complete(null);
     }

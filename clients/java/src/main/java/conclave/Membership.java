@@ -102,7 +102,7 @@ final class Membership {
       }
     } catch (ConclaveException e) {
       // The cluster would have refused an unanswered Join for the same reason.
-      if (hasJoined || !e.is("PERMISSION_DENIED", "UPGRADE_UNFINISHED", "INVALID_NAME")) {
+      if (hasJoined || !e.is("PERMISSION_DENIED", "INVALID_NAME")) {
         throw e;
       }
     }
@@ -111,6 +111,6 @@ final class Membership {
   private JsonNode ask(String method, Transport.Kind kind, Object... fields)
       throws InterruptedException {
     var body = Wire.with(Wire.object("name", slots.name, "owner", owner), fields);
-    return Wire.callNew(() -> session.ask(method, body, kind));
+    return session.ask(method, body, kind);
   }
 }

@@ -76,6 +76,6 @@ final class Pins {
 
   private void pinAt(String name, long at) throws InterruptedException {
     var body = Wire.with(session.identity(), "name", name, "at", at);
-    Wire.callNew(() -> session.repeat("safe_point/pin", () -> body, Transport.Kind.ORDINARY));
+    session.repeat("safe_point/pin", () -> body, Transport.Kind.ORDINARY);
   }
 }

@@ -31,11 +31,7 @@ final class ProgressSender {
 
   /** Notes that the job has a new value. It does not wait. */
   void add(Job job) {
-    if (job.canSaveProgress()) {
-      mark(List.of(job));
-    } else {
-      warnOnce("old", "the progress of " + job + " is not saved; finish the cluster's upgrade");
-    }
+    mark(List.of(job));
   }
 
   /** Call it for the response to any request that had progress. */
@@ -92,7 +88,7 @@ final class ProgressSender {
     try {
       // With a request ID, a delayed copy of this request cannot overwrite a later value.
       var body = Wire.object("progress", Job.progressOf(jobs));
-      noteDropped(session.ask("queue/complete", body, Transport.Kind.REPORT));
+      noteDropped(session.ask("queue/finish", body, Transport.Kind.REPORT));
     } catch (ConclaveException e) {
       if (session.loss() == null) {
         mark(jobs);

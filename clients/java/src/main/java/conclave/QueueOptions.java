@@ -100,8 +100,7 @@ public final class QueueOptions {
   /**
    * How many jobs of each group start per {@link #groupRatePeriod}, unless the group has a rate
    * from {@link JobQueue#limitGroup}. It also applies to jobs that already wait. Turning it on can
-   * fail with {@code QUEUE_FULL}. Like the next two, it fails with {@code UPGRADE_UNFINISHED} until
-   * all members run 0.1.7.
+   * fail with {@code QUEUE_FULL}.
    */
   public QueueOptions groupRate(int count) {
     return withGroupRate("rate_max", checked(count));
@@ -118,9 +117,8 @@ public final class QueueOptions {
   }
 
   Map<String, Object> encode(String queue) {
-    var body = Wire.object("queue", queue, "settings", settings, "policy", policy);
-    // Members before 0.1.7 reject the field, even if it is empty.
-    return groupRate.isEmpty() ? body : Wire.with(body, "group_rate", groupRate);
+    return Wire.object(
+        "queue", queue, "settings", settings, "policy", policy, "group_rate", groupRate);
   }
 
   private QueueOptions withSetting(String field, Object value) {

@@ -7,8 +7,7 @@ import java.util.Objects;
 
 /**
  * A timestamp below which nobody reads, so that a store knows which versions it may delete. It
- * never passes a pin or a hold, and only a restore lowers it. With servers before 0.1.5, all calls
- * fail with {@code UPGRADE_UNFINISHED}.
+ * never passes a pin or a hold, and only a restore lowers it.
  */
 public final class SafePoint {
   private final Client client;
@@ -52,21 +51,21 @@ public final class SafePoint {
    */
   public long advance(Duration keep) throws InterruptedException {
     var body = Wire.object("name", name, "keep_ms", Time.millis(keep));
-    return call("safe_point/advance", body).path("safe_point").asLong();
+    return client.transport.call("safe_point/advance", body).path("safe_point").asLong();
   }
 
   /** The safe point, which is 0 for a new name. Linearizable. */
   public long get() throws InterruptedException {
-    return call("safe_point/show", Wire.object("name", name)).at("/info/safe_point").asLong();
-  }
-
-  private JsonNode call(String method, Map<String, Object> body) throws InterruptedException {
-    return Wire.callNew(() -> client.transport.call(method, body));
+    return client
+        .transport
+        .call("safe_point/show", Wire.object("name", name))
+        .at("/info/safe_point")
+        .asLong();
   }
 
   private JsonNode changeHold(String method, String id, Map<String, Object> fields)
       throws InterruptedException {
     var body = Wire.with(fields, "name", name, "id", Objects.requireNonNull(id, "id"));
-    return Wire.callNew(() -> client.session().ask(method, body, Transport.Kind.ORDINARY));
+    return client.session().ask(method, body, Transport.Kind.ORDINARY);
   }
 }

@@ -9,6 +9,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Executor;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Supplier;
 
 /** A session: its renewal, and its end. */
@@ -34,8 +35,8 @@ final class Session {
   final ProgressSender progress = new ProgressSender(this);
   final Pins pins;
 
-  /** The reasons for which the rejected snooze of a group has been logged. */
-  final Set<String> groupSnoozeWarnings = ConcurrentHashMap.newKeySet();
+  /** Whether the denied snooze of a group has been logged. */
+  final AtomicBoolean hasWarnedOfGroupSnooze = new AtomicBoolean();
 
   /** Thousands of virtual threads may release at once, and must not need a platform thread each. */
   final Executor releases = Background.limited(Transport.Kind.RELEASE.limit);

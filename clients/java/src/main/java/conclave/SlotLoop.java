@@ -98,7 +98,7 @@ public final class SlotLoop {
       try {
         serveIn(client.session());
       } catch (ConclaveException e) {
-        if (e.is("UPGRADE_UNFINISHED") || !client.outlasts(e)) {
+        if (!client.outlasts(e)) {
           throw e;
         }
         Log.warn("failed to join " + slots.name + "; retrying: " + e.getMessage());

@@ -10,7 +10,7 @@ import java.util.Optional;
 
 /**
  * A fixed number of fenced shards, which the cluster spreads evenly over the live members. Slot 7
- * is the election {@code NAME/7}. Needs servers of version 0.1.4; transfers and drains need 0.1.5.
+ * is the election {@code NAME/7}.
  */
 public final class Slots {
   /**
@@ -89,19 +89,18 @@ public final class Slots {
   public void drain(String value) throws InterruptedException {
     var body = Wire.object("name", name, "value", value.getBytes(UTF_8));
     Transport transport = client.transport;
-    Wire.callNew(() -> transport.callWhileReachable("slots/drain", body, transport.timeout));
+    transport.callWhileReachable("slots/drain", body, transport.timeout);
   }
 
   /** Ends the drain and the bench of this value, without waiting for slots to move. */
   public void resume(String value) throws InterruptedException {
     var body = Wire.object("name", name, "value", value.getBytes(UTF_8), "resume", true);
-    Wire.callNew(() -> client.transport.call("slots/drain", body));
+    client.transport.call("slots/drain", body);
   }
 
   /** The members, in the order in which they joined. Linearizable. */
   public List<SlotMember> members() throws InterruptedException {
-    JsonNode page =
-        Wire.callNew(() -> client.transport.call("slots/list", Wire.object("name", name)));
+    JsonNode page = client.transport.call("slots/list", Wire.object("name", name));
     var members = new ArrayList<SlotMember>();
     page.at("/slots/0/members").forEach(it -> members.add(new SlotMember(it)));
     return List.copyOf(members);

@@ -31,8 +31,8 @@ public final class Snooze extends RuntimeException {
    * cut to 24 hours. An ordered job keeps its place, and an unordered one goes behind the jobs that
    * already wait.
    *
-   * <p>Only the job is snoozed if it has no group, if the cluster has no space for the pause, if
-   * the user has lost write permission for the queue, or until the upgrade to 0.1.7 is finished.
+   * <p>Only the job is snoozed if it has no group, if the cluster has no space for the pause, or if
+   * the user has lost write permission for the queue.
    */
   public static Snooze group(Duration delay) {
     return new Snooze(Math.min(Math.max(millisOf(delay), GROUP_MIN), GROUP_MAX), true);

@@ -30,10 +30,6 @@ final class Wire {
       UNAVAILABLE = 14,
       UNAUTHENTICATED = 16;
 
-  interface Sender {
-    JsonNode send(Map<String, Object> body) throws InterruptedException;
-  }
-
   private Wire() {}
 
   static boolean isRenewal(String url) {
@@ -131,49 +127,18 @@ final class Wire {
     throw failure;
   }
 
-  /** A member has rejected a field or a method that it lacks. */
-  static ConclaveException tooOld(String message) {
+  /** The error for a server that lacks a method, or a field of a request or a response. */
+  static ConclaveException tooOld(String detail) {
     return new ConclaveException(
         "UPGRADE_UNFINISHED",
-        "a member is too old for this call; finish the upgrade (" + message + ")");
-  }
-
-  /** Calls a method that older members lack. */
-  static JsonNode callNew(Client.Calls<JsonNode> call) throws InterruptedException {
-    try {
-      return call.run();
-    } catch (ConclaveException e) {
-      if (!e.is("UNKNOWN_METHOD")) {
-        throw e;
-      }
-      ConclaveException error = tooOld(e.getMessage());
-      error.mayHaveApplied = e.mayHaveApplied;
-      throw error;
-    }
-  }
-
-  /** Sends a request, and repeats it without this field if a member does not know it. */
-  static JsonNode preferring(String field, Map<String, Object> body, Sender sender)
-      throws InterruptedException {
-    try {
-      return sender.send(body);
-    } catch (ConclaveException e) {
-      if (!e.is("UPGRADE_UNFINISHED") || !e.getMessage().contains(field)) {
-        throw e;
-      }
-      try {
-        return sender.send(with(body, field, null));
-      } catch (ConclaveException again) {
-        again.mayHaveApplied |= e.mayHaveApplied;
-        throw again;
-      }
-    }
+        "this client needs Conclave 0.1.7 or later; upgrade the servers (" + detail + ")");
   }
 
   private static ConclaveException serverError(int code, String reason, String message) {
     if (reason.startsWith("SESSION_")) {
       return new SessionLostException(reason, message);
-    } else if (reason.equals("INVALID_ARGUMENT") && message.contains("unrecognized field")) {
+    } else if (reason.equals("UNKNOWN_METHOD")
+        || reason.equals("INVALID_ARGUMENT") && message.contains("unrecognized field")) {
       return tooOld(message);
     }
     return switch (reason) {

@@ -189,7 +189,7 @@ public final class Worker {
           free--;
         }
       } catch (ConclaveException e) {
-        if (!source.outlasts(e)) {
+        if (!client.outlasts(e)) {
           throw e;
         }
         Log.warn("failed to claim jobs of " + source + "; retrying: " + e.getMessage());

@@ -71,7 +71,7 @@ class CallsTest {
     JobQueue queue = client.queue("cut" + direct);
     queue.put("");
     for (Relay.Fault fault : List.of(LOSE_RESPONSE, CUT_RESPONSE)) {
-      Semaphore hits = relay.inject(fault, "queue/submit", 2);
+      Semaphore hits = relay.inject(fault, "queue/put", 2);
       queue.put("");
       assertEquals(2, hits.availablePermits());
     }
@@ -165,7 +165,7 @@ class CallsTest {
       var rejection = assertThrows(ConclaveException.class, () -> queue.put(large));
       assertEquals("REQUEST_TOO_LARGE", rejection.reason());
       // nginx turns this into a 502.
-      Semaphore lost = upstream.inject(LOSE_RESPONSE, "queue/submit", 1);
+      Semaphore lost = upstream.inject(LOSE_RESPONSE, "queue/put", 1);
       queue.put("");
       assertTrue(lost.tryAcquire());
       assertEquals(2, queue.stats().ready());

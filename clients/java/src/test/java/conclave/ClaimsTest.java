@@ -104,13 +104,13 @@ class ClaimsTest {
       throws Exception {
     try (var relay = new Relay(cluster);
         Client client = relay.settings().ttl(LONG).connect()) {
-      relay.inject(LOSE_RESPONSE, "queue/complete");
+      relay.inject(LOSE_RESPONSE, "queue/finish");
       var handled = new CompletableFuture<Job>();
       run(client.queue("reported").worker(1, handled::complete)::run);
       other.queue("reported").result(other.queue("reported").put(kept("")));
       deliver(client.session(), 1, "attached", Map.of("claims_up_to", Long.MAX_VALUE));
       assertFalse(handled.get().isCancelled());
-      relay.heal("queue/complete");
+      relay.heal("queue/finish");
     }
   }
 
@@ -120,9 +120,6 @@ class ClaimsTest {
     queue.putAll(List.of(NewJob.of(""), NewJob.of(""), NewJob.of("")));
     Job listed = queue.take(1).get(0), lacking = queue.take(1).get(0), later = queue.take(1).get(0);
     Session session = client.session();
-    // Members of 0.1.4 list no claims.
-    deliver(session, 1000, "attached", Map.of());
-    assertFalse(lacking.isCancelled());
     var outdated = Map.of("claims", List.of(listed.claim), "claims_up_to", lacking.token());
     deliver(session, 1, "attached", outdated);
     assertEquals(

@@ -53,7 +53,7 @@ class FaultsTest {
         "queue/configure", Wire.object("queue", "full", "settings", Wire.object("jobs_max", 1)));
     client.queue("full").put("");
     queue.put("");
-    Semaphore hung = relay.inject(HANG, "queue/complete", 1);
+    Semaphore hung = relay.inject(HANG, "queue/finish", 1);
     var working = run(queue.worker(1, job -> job.then(NewJob.of("").queue("full")))::run);
     hung.acquire();
     working.assertInterruptible();
@@ -69,7 +69,7 @@ class FaultsTest {
     var task = new Task<>("mail", "refused", Mail.class, Void.class);
     queue.put("first");
 
-    relay.inject(LOSE_RESPONSE, "queue/submit");
+    relay.inject(LOSE_RESPONSE, "queue/put");
     eventually(() -> mayExistAfterDeadline(() -> queue.put("sent")));
     eventually(() -> other.queue("bounded").stats().ready() > 1);
 
@@ -203,7 +203,7 @@ class FaultsTest {
   @Test
   void hungCompletionsDelayNoRelease(Client other) throws Exception {
     int jobs = Transport.Kind.REPORT.limit + 8;
-    Semaphore hung = relay.inject(HANG, "queue/complete");
+    Semaphore hung = relay.inject(HANG, "queue/finish");
     Grant grant = client.lock("busy");
     other.queue("busy").putAll(Collections.nCopies(jobs, NewJob.of("")));
     run(client.queue("busy").worker(jobs, job -> {})::run);

@@ -146,26 +146,6 @@ class GroupsTest {
   }
 
   @Test
-  void anOlderMemberSnoozesOnlyTheJob(TestCluster cluster) throws Exception {
-    queue.putAll(inGroups("ab"));
-    try (var relay = new Relay(cluster);
-        Client client = relay.settings().connect()) {
-      relay.edit(request -> request.replace("\"group", "\"_____").replace("_group", "______"));
-      JobQueue older = client.queue(queue.name);
-      older.configure(new QueueOptions().attempts(3));
-      for (Executable call :
-          List.<Executable>of(
-              () -> older.configure(new QueueOptions().groupRate(1)),
-              () -> older.pauseGroup("a"),
-              () -> older.groups(1))) {
-        assertEquals("UPGRADE_UNFINISHED", assertThrows(ConclaveException.class, call).reason());
-      }
-      assertOnlyTheJobsAreSnoozed(older, older.take(2), queue);
-    }
-    assertEquals(1_000, Snooze.group(HOUR.negated()).millis);
-  }
-
-  @Test
   void withoutPermissionOnlyTheJobIsSnoozed() throws Exception {
     try (var cluster = TestCluster.start("--nodes=1");
         Client root = cluster.settings().user("root", "pw").connect();
@@ -178,6 +158,7 @@ class GroupsTest {
       etcd(root, "auth/user/revoke", Wire.object("name", "ann", "role", "root"));
       assertOnlyTheJobsAreSnoozed(ann.queue("hooks"), jobs, root.queue("hooks"));
     }
+    assertEquals(1_000, Snooze.group(HOUR.negated()).millis);
   }
 
   private static void assertOnlyTheJobsAreSnoozed(JobQueue queue, List<Job> jobs, JobQueue observed)

@@ -8,7 +8,6 @@ import static org.junit.jupiter.api.Assertions.*;
 
 import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
-import java.nio.file.Path;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.ArrayList;
@@ -19,7 +18,6 @@ import java.util.concurrent.Semaphore;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.function.Executable;
-import org.junit.jupiter.api.io.TempDir;
 
 /** What an application can read about a job, and what a handler knows of its own. */
 @ExtendWith(ConclaveExtension.class)
@@ -175,50 +173,6 @@ class JobStatusTest {
     queue.cancelMatching(new JobFilter().body("job"));
     assertEquals(all, numbers(queue, FINISHED, 5000).stream().sorted().toList());
     assertEquals(1050, queue.find(FINISHED, 1050).size());
-  }
-
-  @Test
-  void beforeTheUpgradeOnlyNewCallsFail(@TempDir Path directory) throws Exception {
-    try (var server = new LoneServer(directory, "--hold-upgrade");
-        Client client = server.connect()) {
-      JobQueue queue = client.queue("held");
-      JobRef ref = queue.job(queue.put(kept("").attempts(2)));
-      var runs = new ArrayList<String>();
-      Worker.Handler handler =
-          job -> {
-            Optional<Integer> inherited = job.progress(Integer.class);
-            job.setProgress(1);
-            job.setProgress(2);
-            runs.add(inherited + " " + job.progress(Integer.class) + " " + job.isLastAttempt());
-            if (job.attempt() == 1) {
-              throw new IllegalStateException("broken");
-            }
-          };
-      List<String> log =
-          logOf(logged -> assertEquals(1, Testing.drain(queue, handler).completed()));
-      assertEquals(
-          List.of("Optional.empty Optional[2] false", "Optional.empty Optional[2] true"), runs);
-      assertEquals(
-          1, log.stream().filter(it -> it.contains("is not saved")).count(), log::toString);
-      assertEquals(DONE, ref.status().orElseThrow().status());
-      assertEquals(Optional.empty(), ref.status().orElseThrow().finishedAt());
-      ref.result();
-      assertGone(client.queue("other").job(ref.number()));
-      assertTrue(queue.job(queue.put("")).cancel());
-      assertEquals("UPGRADE_UNFINISHED", reasonOf(() -> queue.pauseGroup("a")));
-      assertEquals(
-          "UPGRADE_UNFINISHED", reasonOf(client.worker(List.of("a", "b"), 1, handler)::run));
-      assertEquals("UPGRADE_UNFINISHED", reasonOf(() -> queue.find(FINISHED, 1)));
-    }
-  }
-
-  @Test
-  void anOlderMemberRejectsTheSearch(TestCluster cluster) throws Exception {
-    try (var relay = new Relay(cluster);
-        Client client = relay.settings().connect()) {
-      relay.edit(it -> it.replace("\"finished\"", "\"unknown_\""));
-      assertEquals("UPGRADE_UNFINISHED", reasonOf(() -> client.queue("older").find(FINISHED, 1)));
-    }
   }
 
   private static void assertGone(JobRef ref) throws InterruptedException {

@@ -22,7 +22,6 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Function;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
-import org.junit.jupiter.api.function.Executable;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.EnumSource;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -177,37 +176,6 @@ class OrderingTest {
             .reason());
   }
 
-  @Test
-  void aFieldThatTheMemberLacksNeedsAnUpgrade(Client client) {
-    var body = Wire.object("queue", "old", "from_the_future", true);
-    assertEquals(
-        "UPGRADE_UNFINISHED",
-        assertThrows(ConclaveException.class, () -> client.transport.call("queue/find", body))
-            .reason());
-  }
-
-  @Test
-  void anOlderMemberTakesAnOrderingButNoChangeByFilter(TestCluster cluster) throws Exception {
-    try (var relay = new Relay(cluster);
-        Client client = relay.settings().directCalls(true).connect()) {
-      // Names of the same length, which the member does not know.
-      relay.edit(
-          it ->
-              it.replace("_matching", "_unknown_")
-                  .replace("\"unordered\":false", "\"unordered_\":1234"));
-      JobQueue queue = client.queue("older");
-      for (Executable change :
-          List.<Executable>of(
-              () -> queue.cancelMatching(ALL.dead()), () -> queue.redriveMatching(ALL.dead()))) {
-        var failure = assertThrows(ConclaveException.class, change);
-        assertEquals("UPGRADE_UNFINISHED", failure.reason());
-        assertFalse(failure.mayHaveApplied());
-      }
-      queue.setOrdering(new Ordering().unordered(false).fair(true));
-      assertTrue(queue.settings().orElseThrow().fair());
-    }
-  }
-
   @ParameterizedTest
   @EnumSource(names = {"HANG", "LOSE_RESPONSE"})
   void aChangeThatMayHaveBegunIsNotRepeated(Relay.Fault fault, TestCluster cluster)
@@ -280,7 +248,7 @@ class OrderingTest {
       queue
           .client
           .session()
-          .ask("queue/complete", Wire.object("nacks", nacks), Transport.Kind.REPORT);
+          .ask("queue/finish", Wire.object("nacks", nacks), Transport.Kind.REPORT);
       count -= jobs.size();
     }
   }

@@ -35,14 +35,14 @@ class ProgressTest {
     JobQueue queue = client.queue("merged");
     JobRef ref = queue.job(queue.put(kept("")));
     Job job = queue.take(1).get(0);
-    long before = requests(client, "Queue/Complete");
+    long before = requests(client, "Queue/Finish");
     for (int done = 1; done <= 10_000; done++) {
       job.setProgress(new Rows(done, 10_000));
     }
     Optional<Rows> last = Optional.of(new Rows(10_000, 10_000));
     assertEquals(last, job.progress(Rows.class));
     eventually(() -> saved(ref, Rows.class).equals(last));
-    long sent = requests(client, "Queue/Complete") - before;
+    long sent = requests(client, "Queue/Finish") - before;
     assertTrue(sent >= 1 && sent <= 10, sent + " requests");
     // The sender starts again after it was idle.
     job.setProgress("uploading");
@@ -55,10 +55,10 @@ class ProgressTest {
   void theJobsOfASessionShareRequests(Client client) throws Exception {
     JobQueue queue = client.queue("shared");
     List<Job> jobs = claim(queue, 1100);
-    long before = requests(client, "Queue/Complete");
+    long before = requests(client, "Queue/Finish");
     jobs.forEach(it -> it.setProgress(LARGEST));
     eventually(() -> withProgress(queue) == jobs.size());
-    long sent = requests(client, "Queue/Complete") - before;
+    long sent = requests(client, "Queue/Finish") - before;
     assertTrue(sent >= 2 && sent <= 10, sent + " requests");
   }
 
@@ -128,7 +128,7 @@ class ProgressTest {
         Client client = relay.settings().connect()) {
       JobQueue queue = client.queue("overtaken");
       Job first = claim(queue, 1).get(0);
-      Semaphore hung = relay.inject(HANG, "queue/complete", 1);
+      Semaphore hung = relay.inject(HANG, "queue/finish", 1);
       first.setProgress(1);
       hung.acquire();
       Job.release(List.of(first));

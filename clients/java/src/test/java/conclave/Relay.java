@@ -35,7 +35,7 @@ final class Relay implements AutoCloseable {
   private final Map<String, Rule> rules = new ConcurrentHashMap<>();
   private final Set<Socket> clients = ConcurrentHashMap.newKeySet();
   private final TestCluster cluster;
-  private volatile UnaryOperator<String> edit = it -> it;
+  private volatile UnaryOperator<String> edit = it -> it, responseEdit = it -> it;
 
   Relay(TestCluster cluster) throws IOException {
     this(cluster, new ServerSocket(0, 500, InetAddress.getByName("127.0.0.1")));
@@ -64,6 +64,11 @@ final class Relay implements AutoCloseable {
   /** Changes the requests, but must keep their length. */
   void edit(UnaryOperator<String> edit) {
     this.edit = edit;
+  }
+
+  /** Likewise for the responses. */
+  void editResponses(UnaryOperator<String> edit) {
+    responseEdit = edit;
   }
 
   void disconnect() throws IOException {
@@ -109,7 +114,7 @@ final class Relay implements AutoCloseable {
     Filter responses =
         text -> {
           if (broken.get() == null) {
-            return text;
+            return responseEdit.apply(text);
           } else if (broken.get().fault == Fault.CUT_RESPONSE) {
             client.getOutputStream().write(text.getBytes(ISO_8859_1), 0, text.length() - 3);
           }

@@ -129,21 +129,13 @@ class SafePointsTest {
   }
 
   @Test
-  void anOlderMemberRejectsAllCallsUntilItIsUpgraded(TestCluster cluster) throws Exception {
+  void aSessionPinsAfterItsFirstPinWasRejected(TestCluster cluster) throws Exception {
     try (var relay = new Relay(cluster);
         Client client = relay.settings().connect()) {
-      relay.edit(it -> it.replace("/safe_point/", "/__unknown_/"));
-      SafePoint gc = client.safePoint("older");
-      for (Executable it :
-          List.<Executable>of(
-              gc::pin,
-              gc::get,
-              () -> gc.advance(ZERO),
-              () -> gc.hold("a", 1, LONG),
-              () -> gc.release("a"))) {
-        assertEquals("UPGRADE_UNFINISHED", reasonOf(it));
-      }
-      relay.edit(it -> it);
+      relay.edit(request -> request.replace("/v1/safe_point/", "/no/safe_point/"));
+      SafePoint gc = client.safePoint("rejected");
+      assertEquals("UNROUTED", reasonOf(gc::pin));
+      relay.edit(request -> request);
       gc.pin().close();
     }
   }

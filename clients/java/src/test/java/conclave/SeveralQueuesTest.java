@@ -4,7 +4,6 @@ import static conclave.Checks.*;
 import static org.junit.jupiter.api.Assertions.*;
 
 import conclave.junit.ConclaveExtension;
-import conclave.junit.TestCluster;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CountDownLatch;
@@ -60,25 +59,6 @@ class SeveralQueuesTest {
     JobQueue last = client.queue("many-99");
     last.result(last.put(kept("")));
     working.assertInterruptible();
-  }
-
-  @Test
-  void anOlderMemberServesOnlyOneQueue(TestCluster cluster) throws Exception {
-    try (var relay = new Relay(cluster);
-        Client client = relay.settings().connect()) {
-      relay.edit(request -> request.replace("\"queues\"", "\"______\""));
-      // The take may then have applied, so it is undone, which the member refuses as well.
-      relay.inject(Relay.Fault.LOSE_RESPONSE, "queue/take", 1);
-      Session session = client.session();
-      Worker several = client.worker(List.of("older", "other"), 1, job -> {});
-      assertEquals(
-          "UPGRADE_UNFINISHED", assertThrows(ConclaveException.class, several::run).reason());
-      session.cleanedUp().get();
-      assertNull(session.loss());
-      var working = run(client.worker(List.of("older", "older"), 1, job -> {})::run);
-      client.queue("older").result(client.queue("older").put(kept("")));
-      working.assertInterruptible();
-    }
   }
 
   /**

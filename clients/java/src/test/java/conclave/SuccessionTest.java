@@ -113,10 +113,7 @@ class SuccessionTest {
             if (request.contains("/election/resign ")) {
               flags.add(request.contains("\"failed\":true"));
             }
-            // As if the member were too old for the field.
-            return request.contains("older")
-                ? request.replace("failed\":true", "failed_\":123")
-                : request;
+            return request;
           });
       Election.Service broken =
           leadership -> {
@@ -125,13 +122,12 @@ class SuccessionTest {
       for (Election it :
           List.of(
               client.election("plain"),
-              client.election("older").withPriority(1),
               client.election("benched").withPriority(9),
               client.election("benched").withPriority(9))) {
         assertThrows(ExecutionException.class, () -> it.lead("a", broken));
         assertTrue(it.leader().isEmpty());
       }
-      assertEquals(List.of(false, true, false, true, true), flags);
+      assertEquals(List.of(false, true, true), flags);
     }
     Election election = other.election("benched");
     Leadership first = election.campaign("");
@@ -226,29 +222,6 @@ class SuccessionTest {
       assertEquals("INVALID_ARGUMENT", reason(() -> election.transfer(Duration.ofDays(2))));
       assertEquals(leadership.token(), election.transfer("only").term());
       assertFalse(leadership.isSteppingDown());
-    }
-  }
-
-  @Test
-  void anOldMemberRejectsOnlyWhatIsNew(TestCluster cluster) throws Exception {
-    try (var relay = new Relay(cluster);
-        Client client = relay.settings().connect()) {
-      relay.edit(
-          it ->
-              it.replaceAll(
-                  "priority|preempt_|transfer|slots/jo|slots/li|slots/dr|at_least", "unknown_"));
-      Election election = client.election("old");
-      Slots slots = client.slots("old", 1);
-      election.withPriority(0, LONG).campaign("").close();
-      assertEquals("UPGRADE_UNFINISHED", reason(() -> election.withPriority(1).campaign("")));
-      assertEquals("UPGRADE_UNFINISHED", reason(election::transfer));
-      assertEquals("UPGRADE_UNFINISHED", reason(() -> slots.serve("", slot -> {})));
-      assertEquals("UPGRADE_UNFINISHED", reason(slots::members));
-      assertEquals("UPGRADE_UNFINISHED", reason(() -> slots.drain("a")));
-      assertEquals("UPGRADE_UNFINISHED", reason(() -> slots.resume("a")));
-      LockSpec lock = LockSpec.exclusive("old-lock");
-      client.lock(lock.atLeast(Duration.ZERO)).close();
-      assertEquals("UPGRADE_UNFINISHED", reason(() -> client.lock(lock.atLeast(LONG))));
     }
   }
 

@@ -16,8 +16,8 @@ import net.javacrumbs.shedlock.support.LockException;
  * the client's session, but not before {@code lockAtLeastFor}. Both count from the grant, so the
  * hosts' clocks play no part. A loss is logged, and does not stop the task.
  *
- * <p>The cluster enforces up to 24 hours of the initial {@code lockAtLeastFor}, which needs servers
- * of version 0.1.5. Any more, or that of an extension, lasts only as long as the session.
+ * <p>The cluster enforces up to 24 hours of the initial {@code lockAtLeastFor}. Any more, or that
+ * of an extension, lasts only as long as the session.
  */
 public final class ConclaveLockProvider implements ExtensibleLockProvider {
   private final Client client;
