@@ -72,9 +72,8 @@ function expectsTls(url: string): string {
   return `${addressOf(url)} seems to expect TLS; use https://`;
 }
 
-/** Timestamps are also accepted without a header, as a test's stub may send them. */
 function isFromMember(body: Record<string, unknown>): boolean {
-  return ENVELOPE.some((it) => isObject(body[it])) || typeof body.first === "string";
+  return ENVELOPE.some((it) => isObject(body[it]));
 }
 
 function isObject(value: unknown): boolean {

@@ -1,4 +1,4 @@
-import { checkOptions, onlySignal, rejectUnknown, requireString } from "./arguments.js";
+import { checkOptions, onlySignal, rejectUnknown, requireBoolean, requireString } from "./arguments.js";
 import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
@@ -51,7 +51,7 @@ export async function acquire(
 ): Promise<Lock | null> {
   const { signal, ifAvailable, waitMs, lockDelayMs, atLeastMs, owner: given, ...more } = checkOptions(options);
   // The text "false" must not run the callback without the lock.
-  if (ifAvailable && !/^(true|1)$/.test(String(ifAvailable))) throw invalid("ifAvailable must be a boolean");
+  requireBoolean("ifAvailable", ifAvailable ?? false);
   requireString("the owner", given ?? "");
   const owner = given || undefined;
   const mode = knownMode(more);

@@ -72,8 +72,7 @@ export function decodeError(body: WireError): ConclaveError {
 }
 
 export function encode(data: Data): string {
-  const isBytes = types.isInt8Array(data) || types.isUint8ClampedArray(data);
-  if (isBytes || isData(data)) return Buffer.from(data).toString("base64");
+  if (isData(data)) return Buffer.from(data).toString("base64");
   throw invalid(`expected a string or a Uint8Array, but got a value of type ${kindOf(data)}`);
 }
 

@@ -118,9 +118,8 @@ export class Worker implements AsyncDisposable {
    * since they may be waiting for it. They are still reported when they end, and `done` resolves after that.
    */
   async stop(options: { timeoutMs?: number } = {}): Promise<void> {
-    // JavaScript programs may pass the timeout itself.
-    const isBare = Number.isFinite(options) && Number(options) > 0;
-    const { timeoutMs, ...unknown } = isBare ? { timeoutMs: Number(options) } : ignoreStray(options);
+    if (typeof options === "number") throw invalid(`stop takes options; write stop({ timeoutMs: ${options} })`);
+    const { timeoutMs, ...unknown } = ignoreStray(options);
     rejectUnknown(unknown);
     warnOfSeconds(this.#engine.logger, "stop", { timeoutMs });
     const cancel = after(millis(timeoutMs) ?? Infinity, () => this.#overdue.abort());

@@ -95,18 +95,18 @@ test("loosely typed arguments work if their meaning is clear", async (t) => {
   const id = wrong({ toJSON: () => "loose" });
   const queue = client.queue(id);
   for (const none of [null, false, 0, ""]) await queue.cancel(wrong([await queue.put("", wrong(none))]));
-  await queue.put(wrong(new Uint8ClampedArray([200])), { key: id, headers: { at: wrong(new Date(0)) } });
+  await queue.put(new Uint8Array([200]), { key: id, headers: { at: wrong(new Date(0)) } });
   const job = (await queue.find().next()).value;
   assert.deepEqual([job?.body[0], job?.key, job?.headers.at], [200, "loose", "1970-01-01T00:00:00.000Z"]);
   const lock = (await client.lock("loose", { owner: id }, wrong(null))) as Lock;
-  assert.equal(await client.lock("loose", { ifAvailable: wrong(1) as boolean }), null);
+  assert.equal(await client.lock("loose", { ifAvailable: true }), null);
   const controller = new AbortController();
   controller.abort();
   await assert.rejects(client.lock("loose", controller), { name: "AbortError" });
   await assert.rejects(client.tryLock("loose", controller, assert.ok), { name: "AbortError" });
   const worker = queue.work((it) => aborted(it.signal));
   await cluster.jobs("loose", { claimed: 1 });
-  await worker.stop(wrong(1));
+  await worker.stop({ timeoutMs: 1 });
   await Promise.all([worker.stop(wrong(new Event("abort"))), lock.release(wrong(new Event("abort")))]);
 });
 
@@ -134,6 +134,7 @@ test("a wrong argument neither completes a job nor stops its worker", async (t) 
   const [queue, jobs] = [cluster.connect(t).queue("running"), [] as Job[]];
   await using worker = queue.work((job) => jobs.push(job) && aborted(job.signal));
   await assert.rejects(worker.stop(wrong({ timeout: 5000 })), invalid);
+  await assert.rejects(worker.stop(wrong(5000)), { ...invalid, message: /write stop\({ timeoutMs: 5000 }\)/ });
   await queue.put("");
   const job = await eventually("the job", () => jobs[0]);
   await assert.rejects(job.complete(wrong({ enqueue: [] })), invalid);

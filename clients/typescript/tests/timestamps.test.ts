@@ -78,7 +78,7 @@ test("a request whose callers have all left lets the process exit", async (t) =>
 
 test("a timestamp that went back fails until the command in its message has run", async (t) => {
   const ahead = BigInt(Date.now() + 3_600_000) << 18n;
-  const responses = [[{ first: String(ahead) }]];
+  const responses = [[{ header: {}, first: String(ahead) }]];
   const client = cluster.connect(t, { endpoints: await proxy(t, cluster.endpoint, () => responses.shift()) });
   await client.timestamp({ count: 3 });
   const wentBack = { reason: "TIMESTAMP_WENT_BACK", message: new RegExp(`restored.*conclave tso raise ${ahead + 2n}`) };
