@@ -111,7 +111,7 @@ for other in None, show(default.put("another job")):
     backend._show = lambda number: other if number == former.number else show(number)
     assert backend.get_result(again.id).status == "READY"
 
-# A job that was found needs no further search, even if a server before 0.1.7 forgets its key.
+# A job that was found needs no further search, even if it was kept without its key.
 conclave.Queue.find = None
 backend._show = lambda number: (info := show(number)) | {"job": info["job"] | {"key": ""}}
 assert backend.get_result(ann.id).status == "SUCCESSFUL"

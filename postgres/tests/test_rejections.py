@@ -35,7 +35,7 @@ def test_the_role_of_a_relay_covers_only_its_database(
 ) -> None:
     add_role(db)
     for line in [
-        # The manual of 0.1.6 has this role, which covers all databases.
+        # This role covers all databases.
         "role add any",
         "role grant any readwrite --lock conclave-relay",
         "role grant any readwrite --prefix _conclave/queue/conclave-relay%2F",

@@ -154,6 +154,6 @@ def test_a_cancelled_worker_keeps_the_outcome_of_a_job(
 
     number = client.queue(name).put("x", keep_result=600)
     with Proxy(cluster.endpoints[0]) as proxy:
-        proxy.reject.add(b"/v1/queue/complete")
+        proxy.reject.add(b"/v1/queue/finish")
         asyncio.run(main(proxy))
     assert client.queue(name).result(number, wait=0) == b"done"

@@ -8,9 +8,8 @@ from contextvars import Context
 from typing import assert_type
 
 import pytest
-from harness import WAIT, Proxy, contenders, post, rejection, until
+from harness import WAIT, contenders, post, until
 
-import conclave
 from conclave import Client, Grant, LockLost, aio
 from conclave.testing import Cluster
 
@@ -146,18 +145,6 @@ def test_a_named_party_counts_once(client: Client, other: Client, name: str) -> 
         client.barrier(name, 2).wait(party="b", wait=WAIT)
         reasons = {getattr(it.exception(WAIT), "reason", None) for it in waits}
     assert reasons == {"CANCELLED", None}
-
-
-def test_an_old_member_grants_nested_locks_but_names_no_parties(
-    cluster: Cluster, name: str
-) -> None:
-    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
-        proxy.reject_text.add(b'"party"')
-        message = "invalid request: unrecognized field name 'party' at line 1 column 69"
-        proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
-        with client.lock(name), client.lock(name + "b"), pytest.raises(conclave.Error) as raised:
-            client.barrier(name, 1).wait(party="a")
-        assert raised.value.reason == "UPGRADE_UNFINISHED"
 
 
 def test_a_grant_is_a_block(client: Client, cluster: Cluster, name: str) -> None:

@@ -73,7 +73,7 @@ def test_a_repeated_publish_enqueues_once(cluster: Cluster, tmp_path: Path, rout
             client = connection.transport.conclave
             session = client._engine.block(client.session())
 
-        proxy.cut, proxy.hold = True, {b"/v1/queue/submit"}
+        proxy.cut, proxy.hold = True, {b"/v1/queue/put"}
         sending = threads.submit(project.task("add", 1, 1).apply_async, **options)
         assert proxy.holding.wait(WAIT)
         for queue in queues:
@@ -410,7 +410,7 @@ def test_a_task_whose_successor_is_not_sent_runs_again(
             "broker_connection_timeout": 2,
             "broker_transport_options": {"timeout": 2},
         }
-        proxy.reject.add(b"/v1/queue/submit")
+        proxy.reject.add(b"/v1/queue/put")
         project.worker(pool)
         until(lambda: len(project.runs()) > 1)
         proxy.reject.clear()
@@ -453,7 +453,7 @@ def test_a_task_waits_longer_to_continue_its_chain(cluster: Cluster, tmp_path: P
         project.worker()
         (project.task("block", "go") | project.task("note", "next").set(immutable=True)).delay()
         until(project.runs)
-        proxy.reject.add(b"/v1/queue/submit")
+        proxy.reject.add(b"/v1/queue/put")
         (tmp_path / "go").touch()
         until(lambda: proxy.rejected)
         time.sleep(project.app.conf.broker_connection_timeout + 1)

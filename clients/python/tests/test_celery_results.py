@@ -123,7 +123,6 @@ def test_a_large_result_expires_after_its_chord(cluster: Cluster, tmp_path: Path
 
 
 def test_a_generator_header_is_stored_like_a_list(cluster: Cluster, tmp_path: Path) -> None:
-    """Workers of 0.1.3 end a chord by its saved group and size."""
     with Project(cluster.endpoints, tmp_path) as project:
         header = (project.task("add", it, it) for it in range(5))
         sent = chord(header, project.task("total")).delay().parent

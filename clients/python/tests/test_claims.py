@@ -62,7 +62,7 @@ def test_a_list_that_overtakes_a_report_cancels_nothing(
     silence_events(proxy)
     client.put_jobs([NewJob(name, "x")] * 2)
     done, cancelled = taker.queue(name).take(2)
-    proxy.hold.add(b"/v1/queue/complete")
+    proxy.hold.add(b"/v1/queue/finish")
     with ThreadPoolExecutor() as threads:
         completing = threads.submit(done.complete)
         assert proxy.holding.wait(WAIT)
@@ -78,7 +78,7 @@ def test_an_end_during_a_report_that_fails_cancels_the_job(
 ) -> None:
     client.queue(name).put("x")
     (job,) = taker.queue(name).take()
-    proxy.reject.add(b"/v1/queue/complete")
+    proxy.reject.add(b"/v1/queue/finish")
     with ThreadPoolExecutor() as threads:
         completing = threads.submit(job.complete)
         until(lambda: proxy.rejected)
@@ -116,7 +116,6 @@ def track(claims: Claims, *tokens: int) -> list[int]:
 
 def test_a_list_ends_only_the_claims_that_it_covers() -> None:
     ended = track(claims := Claims(), 8, 9, 10)
-    claims.apply({"attached": {"grants": []}})
     claims.apply({"attached": {"claims": [claim(8)], "claims_up_to": "9"}})
     assert ended == [9]
 

@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 from harness import WAIT, Proxy, response, run, until
-from test_direct import SUBMIT, TIMES, WARM, bodies, line_of, stalled
+from test_direct import PUT, TIMES, WARM, bodies, line_of, stalled
 
 import conclave
 from conclave import Client
@@ -86,7 +86,7 @@ def test_puts_share_a_request_without_the_clients_thread(crowd: Crowd) -> None:
 
 @pytest.mark.parametrize("fault", ["lose", "truncate"])
 def test_puts_without_a_response_apply_once(proxy: Proxy, crowd: Crowd, fault: str) -> None:
-    getattr(proxy, fault).add(SUBMIT)
+    getattr(proxy, fault).add(PUT)
     puts = crowd.puts("abc")
     crowd.depart()
     assert [it.result(WAIT) for it in puts] == [job.number for job in crowd.queue.find()]
@@ -106,11 +106,11 @@ def test_a_bad_job_fails_alone(crowd: Crowd, options: Any, kind: type[Exception]
 
 
 def test_puts_that_may_have_applied_are_not_sent_again(proxy: Proxy, crowd: Crowd) -> None:
-    proxy.hold.add(SUBMIT)
+    proxy.hold.add(PUT)
     puts = crowd.puts("ab")
     crowd.depart()
     assert proxy.holding.wait(WAIT)
-    proxy.reject.add(SUBMIT)
+    proxy.reject.add(PUT)
     proxy.rejection, proxy.cut = response(400, ""), True
     proxy.resume.set()
     assert all(error_of(it).may_have_applied for it in puts)
@@ -118,7 +118,7 @@ def test_puts_that_may_have_applied_are_not_sent_again(proxy: Proxy, crowd: Crow
 
 
 def test_closing_tells_which_puts_were_sent(proxy: Proxy, crowd: Crowd) -> None:
-    proxy.hold.add(SUBMIT)
+    proxy.hold.add(PUT)
     proxy.cut = True
     puts = crowd.puts("a")
     crowd.depart()
@@ -137,7 +137,7 @@ def test_a_deadline_ends_only_its_own_put(proxy: Proxy, crowd: Crowd) -> None:
         with conclave.deadline(1):
             return crowd.queue.put("b")
 
-    proxy.reject.add(SUBMIT)
+    proxy.reject.add(PUT)
     proxy.rejection = response(502, "<html>")
     [other] = crowd.puts("a")
     # Otherwise the deadline would be too near for a direct call.

@@ -11,7 +11,7 @@ import conclave
 from conclave import DeadlineExceeded
 from conclave.tasks import App
 
-SUBMIT = b"/v1/queue/submit"
+PUT = b"/v1/queue/put"
 NO_LEADER = {"code": 14, "reason": "NOT_LEADER", "message": "no leader", "may_have_applied": False}
 Put = Callable[[], object]
 
@@ -55,7 +55,7 @@ def leaderless(proxy: Proxy, monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr("conclave._tasks.Backoff.pause", pause)
     proxy.rejection = response(503, NO_LEADER)
-    proxy.reject.add(SUBMIT)
+    proxy.reject.add(PUT)
 
 
 def test_a_job_that_was_only_refused_is_never_enqueued(
@@ -68,7 +68,7 @@ def test_a_job_that_was_only_refused_is_never_enqueued(
 
 
 def test_a_job_without_a_response_may_exist(proxy: Proxy, put: Put) -> None:
-    proxy.hold.add(SUBMIT)
+    proxy.hold.add(PUT)
     assert missed(put).may_have_applied
 
 

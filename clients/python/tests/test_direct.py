@@ -38,7 +38,7 @@ from conclave._requests import Request, Requests
 from conclave._wire import encode
 from conclave.testing import Cluster
 
-SUBMIT, TXN, RELEASE = b"/v1/queue/submit", b"/v3/kv/txn", b"/v1/lock/release"
+PUT, TXN, RELEASE = b"/v1/queue/put", b"/v3/kv/txn", b"/v1/lock/release"
 LARGE = bytes(range(256)) * 4000
 NGINX = Path(__file__).parents[3] / "target/tools/nginx/usr/sbin/nginx"
 # Server-side includes make the length of a response unknown, so it is sent in chunks.
@@ -277,7 +277,7 @@ def test_concurrent_messages_share_requests(proxy: Proxy, proxied: Client, name:
         ThreadPoolExecutor(9) as threads,
         mock.patch.object(batches, "_execute", wraps=batches._execute) as execute,
     ):
-        proxy.hold.add(SUBMIT)
+        proxy.hold.add(PUT)
         threads.submit(queue._put_message, "direct", {"key": "direct"})
         assert proxy.holding.wait(WAIT)
         with stalled(proxied), mock.patch.object(engine, "post", wraps=engine.post) as handed:
@@ -295,7 +295,7 @@ def test_a_put_without_a_response_applies_once(
 ) -> None:
     if fault == "hold":
         monkeypatch.setattr("conclave._direct.PATIENCE", 0.1)
-    getattr(proxy, fault).add(SUBMIT)
+    getattr(proxy, fault).add(PUT)
     numbers = [proxied.queue(name).put(body) for body in ("a", "b")]
     until(lambda: not getattr(proxy, fault))
     assert [job.number for job in proxied.queue(name).find()] == numbers
@@ -309,14 +309,14 @@ def test_a_rejection_tells_whether_an_earlier_attempt_may_have_applied(
     queue.put("a")
     for is_lost in (False, True):
         line_of(proxied)
-        proxy.lose |= {SUBMIT} if is_lost else set()
+        proxy.lose |= {PUT} if is_lost else set()
         with pytest.raises(conclave.QueueFull) as raised:
             queue.put("b")
         assert raised.value.may_have_applied == is_lost
 
 
 def test_closing_during_an_attempt_fails_it(proxy: Proxy, proxied: Client, name: str) -> None:
-    proxy.hold.add(SUBMIT)
+    proxy.hold.add(PUT)
     proxy.cut = True
     with ThreadPoolExecutor() as threads:
         put = threads.submit(proxied.queue(name).put, "x")
@@ -370,14 +370,14 @@ def test_a_deadline_holds(
     proxy: Proxy, proxied: Client, name: str, monkeypatch: pytest.MonkeyPatch, seconds: float
 ) -> None:
     monkeypatch.setattr("conclave._direct.PATIENCE", 0.1)
-    proxy.reject.add(SUBMIT)
+    proxy.reject.add(PUT)
     proxy.rejection_delay = 10 * WAIT
     with pytest.raises(conclave.DeadlineExceeded), conclave.deadline(seconds):
         proxied.queue(name).put("x")
 
 
 def test_a_proxys_502_is_retried(proxy: Proxy, proxied: Client, name: str) -> None:
-    proxy.reject.add(SUBMIT)
+    proxy.reject.add(PUT)
     proxy.rejection = response(502, "<html>")
     with ThreadPoolExecutor() as threads:
         put = threads.submit(proxied.queue(name).put, "x")
@@ -493,7 +493,7 @@ def test_an_interrupted_put_leaves_its_response_to_nobody(
             proxy.resume.wait(0.05)
 
     caller, previous = threading.get_ident(), signal.signal(signal.SIGUSR1, interrupt)
-    proxy.hold.add(SUBMIT)
+    proxy.hold.add(PUT)
     (sender := threading.Thread(target=send_signals)).start()
     try:
         with pytest.raises(kind):

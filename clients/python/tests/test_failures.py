@@ -51,8 +51,8 @@ def test_a_late_renewal_is_sent_again(cluster: Cluster, name: str) -> None:
 
 def test_requests_apply_once_when_responses_are_lost(cluster: Cluster, name: str) -> None:
     with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
-        paths = "session/open counter/add lock/acquire_set lock/release queue/submit queue/take"
-        proxy.lose |= {b"/v1/" + it.encode() for it in [*paths.split(), "queue/complete"]}
+        paths = "session/open counter/add lock/acquire_set lock/release queue/put queue/take"
+        proxy.lose |= {b"/v1/" + it.encode() for it in [*paths.split(), "queue/finish"]}
         with client.lock(name):
             assert client.counter(name).add() == 1
             client.queue(name).put("x")
@@ -296,7 +296,7 @@ def test_a_denied_release_cancel_or_report_keeps_the_session(
 
     with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
         session, queue, stop = client.session(), client.queue(name), threading.Event()
-        proxy.reject |= {b"/v1/lock/release", b"/v1/lock/cancel", b"/v1/queue/complete"}
+        proxy.reject |= {b"/v1/lock/release", b"/v1/lock/cancel", b"/v1/queue/finish"}
         proxy.rejection = rejection(403, 7, "PERMISSION_DENIED")
         with pytest.raises(conclave.LockLost):
             client.lock(name).acquire().release()

@@ -31,7 +31,7 @@ def test_the_application_outlasts_an_outage_and_finishes_its_job_at_sigterm(
 ) -> None:
     (tmp_path / "main.py").write_text(CODE)
     receipts = client.queue("receipts")
-    proxy.reject.add(b"/v1/queue/submit")
+    proxy.reject.add(b"/v1/queue/put")
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port, fd = listener.getsockname()[1], listener.fileno()
         uvicorn = subprocess.Popen(

@@ -2,17 +2,14 @@
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import asdict
-from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import WAIT, Proxy, cli, free_port, post, rejection, server, until, working
+from harness import WAIT, cli, post
 from test_failures import enable_users
-from test_settings import settings_of
 
 import conclave
-from conclave import Client, Error, GroupInfo, GroupRate, InvalidArgument, Job, NewJob, Queue, aio
+from conclave import Client, GroupInfo, GroupRate, InvalidArgument, Job, NewJob, Queue, aio
 from conclave.testing import Cluster
 
 DAY = 86_400
@@ -141,20 +138,6 @@ def test_a_handler_snoozes_its_group(cluster: Cluster, queue: Queue, name: str) 
     assert group_of(queue, "acme").paused
 
 
-def test_an_old_member_gets_an_ordinary_snooze_within_the_same_range(
-    cluster: Cluster, proxy: Proxy, proxied: Client, name: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    proxied.put_jobs([NewJob(name, "", group=it) for it in ("acme", "bolt")])
-    jobs = proxied.queue(name).take(2)
-    proxy.reject_text.add(b'"group": true')
-    message = "invalid request: unrecognized field name 'group' at line 1 column 69"
-    proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
-    for job in jobs:
-        job.snooze(7 * DAY, group=True)
-        assert DAY / 2 < delay_of(cluster.endpoints[0], job) <= DAY
-    assert caplog.text.count("snoozes pause no group") == 1
-
-
 def test_without_permission_only_the_job_is_snoozed(caplog: pytest.LogCaptureFixture) -> None:
     with Cluster() as cluster:
         enable_users(cluster)
@@ -163,35 +146,9 @@ def test_without_permission_only_the_job_is_snoozed(caplog: pytest.LogCaptureFix
             ann.queue("hooks").put("", group="acme")
             [job] = ann.queue("hooks").take()
             cli(cluster, "user", "revoke", "ann", "root", "--user=root:secret")
-            job.snooze(600, group=True)
+            job.snooze(7 * DAY, group=True)
             [found] = root.queue("hooks").find()
             assert (found.status, found.attempts, found.group_info) == ("delayed", 0, None)
+            cli(cluster, "auth", "disable", "--user=root:secret")
+            assert DAY / 2 < delay_of(cluster.endpoints[0], job) <= DAY
     assert caplog.text.count("snoozing a job without its group") == 1
-
-
-def test_before_the_upgrade_workers_go_on_and_settings_can_be_copied(
-    cluster: Cluster, tmp_path: Path
-) -> None:
-    def handle(job: Job) -> None:
-        raise conclave.Snooze(600, group=True)
-
-    port = free_port()
-    with (
-        server(cluster.binary, tmp_path, port, "--members=default={peer}", "--hold-upgrade"),
-        conclave.connect(f"127.0.0.1:{port}") as client,
-    ):
-        queue, twin = client.queue("hooks"), client.queue("twin")
-        queue.put("", group="acme")
-        with working(queue, handle):
-            until(lambda: queue.stats().delayed)
-        twin.configure(unordered=True)
-        twin.configure(**asdict(settings_of(queue)))
-        assert twin.settings() == queue.settings()
-        calls: list[Callable[[], object]] = [
-            lambda: queue.configure(group_rate=5),
-            lambda: queue.pause_group("acme"),
-        ]
-        for call in calls:
-            with pytest.raises(Error) as failed:
-                call()
-            assert failed.value.reason == "UPGRADE_UNFINISHED"

@@ -5,11 +5,10 @@ from dataclasses import astuple
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from harness import WAIT, Proxy, cli, post, rejection
+from harness import WAIT, cli, post
 
 from conclave import (
     Client,
-    Error,
     InvalidArgument,
     JobFailed,
     JobRef,
@@ -137,13 +136,3 @@ def test_a_search_of_finished_jobs_takes_several_steps(client: Client, name: str
         numbers += client.put_jobs([NewJob(name, "x", keep_result=600)] * 600)
     queue.cancel_matching(body="x")
     assert sorted(it.number for it in queue.find(finished=True)) == numbers
-
-
-def test_an_old_member_fails_the_search_of_finished_jobs(
-    proxy: Proxy, proxied: Client, name: str
-) -> None:
-    proxy.reject.add(b"/v1/queue/find")
-    proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", "unrecognized field name 'finished'")
-    with pytest.raises(Error) as failed:
-        proxied.queue(name).find(finished=True)
-    assert failed.value.reason == "UPGRADE_UNFINISHED"

@@ -1,9 +1,7 @@
 import asyncio
-from collections.abc import Callable
-from dataclasses import asdict
 
 import pytest
-from harness import WAIT, Proxy, rejection
+from harness import WAIT
 from test_queues import requests, together
 from test_settings import settings_of
 
@@ -139,47 +137,10 @@ def test_only_small_independent_jobs_share_a_request(client: Client, name: str) 
     assert requests(client) == before + len(alone) + 1
 
 
-def test_an_old_member_gets_only_the_options_in_use(cluster: Cluster, name: str) -> None:
-    def expect_rejection(call: Callable[[], object]) -> None:
-        with pytest.raises(conclave.Error, match="finish the upgrade") as raised:
-            call()
-        assert raised.value.reason == "UPGRADE_UNFINISHED"
-
-    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
-        proxy.reject_text |= {b'"batch"', b'"after"', b'"replace"', b'"attempts_', b'"ordering"'}
-        message = "invalid request: unrecognized field name 'batch' at line 1 column 69"
-        proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
-        queue = client.queue(name)
-        queue.configure(concurrency=5)
-        queue.put("x", batch="", after=[], replace=False, attempts=0)
-        (job,) = queue.take()
-        expect_rejection(lambda: queue.put("x", batch=name))
-        expect_rejection(lambda: queue.put("x", attempts=1))
-        expect_rejection(lambda: queue.schedule(name, "x", every=60, attempts=1))
-        expect_rejection(lambda: queue.configure(fair=True))
-        expect_rejection(lambda: job.complete(then=[NewJob(name, "x", after=name)]))
-        proxy.reject.add(b"/v1/queue/show_batch")
-        proxy.rejection = rejection(404, 12, "UNKNOWN_METHOD")
-        expect_rejection(lambda: client.batch_progress(name))
-
-
-def test_settings_can_be_copied_through_a_member_without_unordered(
-    cluster: Cluster, name: str
-) -> None:
-    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
-        proxy.reject_text |= {b'"unordered"', b'"even_if_failed"'}
-        message = "invalid request: unrecognized field name 'unordered' at line 1 column 69"
-        proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
-        queue, twin = client.queue(name), client.queue(name + "twin")
-        queue.configure(fair=True)
-        settings = settings_of(queue)
-        twin.configure(**asdict(settings))
-        assert twin.settings() == settings
-        queue.put("x", after=name, even_if_failed=False)
-        with pytest.raises(conclave.Error, match="finish the upgrade"):
-            queue.configure(unordered=True)
-        with pytest.raises(conclave.Error, match="finish the upgrade"):
-            queue.put("x", after=name, even_if_failed=True)
+def test_empty_options_are_no_options(client: Client, name: str) -> None:
+    queue = client.queue(name)
+    queue.put("x", batch="", after=[], even_if_failed=False, replace=False, attempts=0)
+    assert [job.batch for job in queue.take(wait=0)] == [""]
 
 
 def test_an_empty_batch_name_in_after_is_rejected(client: Client, name: str) -> None:

@@ -289,7 +289,7 @@ def test_a_release_outlasts_a_proxys_404(
 @pytest.mark.parametrize("page", ["<html>", {"message": "too large"}], ids=["html", "json"])
 def test_a_proxys_413_is_final(cluster: Cluster, name: str, page: object) -> None:
     with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
-        proxy.reject.add(b"/v1/queue/submit")
+        proxy.reject.add(b"/v1/queue/put")
         proxy.rejection, proxy.reset = response(413, page), True
         for size in (1, 1_000_000, 10_000_000):
             with pytest.raises(conclave.InvalidArgument) as raised, conclave.deadline(WAIT):
@@ -346,7 +346,7 @@ def test_stuck_reports_delay_no_release(cluster: Cluster, name: str) -> None:
     ):
         lock = client.lock(name).acquire()
         client.put_jobs([conclave.NewJob(name, "")] * jobs)
-        proxy.reject |= {b"/v1/queue/complete", b"/v1/queue/finish"}
+        proxy.reject |= {b"/v1/queue/finish"}
         with working(client.queue(name), fail, jobs):
             try:
                 started.wait()

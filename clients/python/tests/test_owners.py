@@ -139,19 +139,6 @@ def test_a_preferred_leader_that_fails_is_benched(
     assert led == ["backup", "preferred"]
 
 
-def test_an_old_member_gets_a_resignation_without_the_failure(cluster: Cluster, name: str) -> None:
-    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
-        proxy.reject_text.add(b'"failed"')
-        message = "invalid request: unrecognized field name 'failed'"
-        proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
-        session = client.session()
-        for priority in (0, 1):
-            with pytest.raises(ZeroDivisionError):
-                client.election(name).lead(lambda _: 1 / 0, priority=priority)
-            assert proxy.rejected == priority
-        assert not client.election(name).leader() and not session.lost
-
-
 def test_a_transfer_outlasts_a_long_delay(
     cluster: Cluster, other: Client, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -198,15 +185,3 @@ def test_a_minimum_hold_is_a_try_for_one_exclusive_lock(client: Client, name: st
         pass
     with pytest.raises(conclave.WaitTimeout):
         client.lock(name, at_least=1).acquire()
-
-
-def test_an_old_member_gets_a_minimum_hold_only_if_there_is_one(
-    cluster: Cluster, name: str
-) -> None:
-    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
-        proxy.reject_text.add(b"at_least_ms")
-        message = "invalid request: unrecognized field name 'at_least_ms'"
-        proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
-        with client.lock(name + "outer", at_least=0), pytest.raises(conclave.Error) as raised:
-            client.lock(name, at_least=0.0001).acquire()
-        assert raised.value.reason == "UPGRADE_UNFINISHED"

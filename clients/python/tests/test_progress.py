@@ -8,15 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import WAIT, Proxy, free_port, post, rejection, server, until, working
+from harness import WAIT, Proxy, free_port, post, rejection, server, until
 
 import conclave
-from conclave import Client, Error, InvalidArgument, Job, NewJob, Queue, Snooze, aio
+from conclave import Client, InvalidArgument, Job, NewJob, Queue, Snooze, aio
 from conclave._transport import Body, Transport
 from conclave._wire import Json
 from conclave.testing import Cluster, drain
 
-COMPLETE = b"/v1/queue/complete"
+FINISH = b"/v1/queue/finish"
 
 
 def saved(queue: Queue, number: int) -> Any:
@@ -31,7 +31,7 @@ def reports(monkeypatch: pytest.MonkeyPatch) -> list[Json]:
     call, sent = Transport.call, []
 
     async def record(self: Transport, path: str, body: Body, **options: Any) -> Json:
-        if path == COMPLETE.decode():
+        if path == FINISH.decode():
             sent.append(body() if callable(body) else body)
         return await call(self, path, body, **options)
 
@@ -215,7 +215,7 @@ def test_a_refused_request_is_repeated_and_logged_once(
     queue = proxied.queue(name)
     number = queue.put("x")
     [job] = queue.take()
-    proxy.reject.add(COMPLETE)
+    proxy.reject.add(FINISH)
     proxy.rejection = rejection(403, 7, "PERMISSION_DENIED")
     job.set_progress(1)
     until(lambda: proxy.rejected >= 2)
@@ -241,31 +241,3 @@ def test_without_space_jobs_keep_their_older_values(
         jobs[0].fail("no", delay=600)
         assert {it.progress for it in queue.find()} == {None, "x" * 1000}
     assert caplog.text.count("no space for progress") == 1
-
-
-def test_before_the_upgrade_nothing_is_saved_and_jobs_still_run(
-    cluster: Cluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    def handle(job: Job) -> str:
-        inherited = job.progress
-        job.set_progress(job.attempt)
-        if job.attempt == 1:
-            raise OSError
-        return f"{inherited} {job.progress}"
-
-    port = free_port()
-    with (
-        # Such a cluster is founded at the apply version of the last release.
-        server(cluster.binary, tmp_path, port, "--members=default={peer}", "--hold-upgrade"),
-        conclave.connect(f"127.0.0.1:{port}") as client,
-    ):
-        queue = client.queue("exports")
-        queue.configure(backoff=0.001)
-        ref = queue.job(queue.put("x", keep_result=600))
-        with working(queue, handle):
-            assert ref.result(wait=WAIT) == b"None 2"
-        assert (status := ref.status()) and (status.status, status.finished_at) == ("done", None)
-        with pytest.raises(Error) as failed:
-            queue.find(finished=True)
-        assert failed.value.reason == "UPGRADE_UNFINISHED"
-    assert caplog.text.count("progress is not saved") == 1

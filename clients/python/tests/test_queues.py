@@ -197,7 +197,7 @@ def requests(client: Client) -> int:
 def test_concurrent_calls_share_requests_and_apply_once(cluster: Cluster, name: str) -> None:
     with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
         queue, before = client.queue(name), requests(client)
-        proxy.lose |= {b"/v1/queue/submit", b"/v1/queue/complete"}
+        proxy.lose |= {b"/v1/queue/put", b"/v1/queue/finish"}
         numbers = together(client, (queue._inner.put(str(n), keep_result=600) for n in range(50)))
         jobs = queue.take(100)
         assert together(client, (job._inner.complete(job.body) for job in jobs)) == [None] * 50
@@ -224,10 +224,10 @@ def test_a_batch_of_puts_that_may_have_applied_is_not_repeated(cluster: Cluster,
         conclave.connect(proxy.endpoint) as client,
     ):
         queue, before = client.queue(name), requests(client)
-        proxy.hold.add(b"/v1/queue/submit")
+        proxy.hold.add(b"/v1/queue/put")
         putting = threads.submit(together, client, [queue._inner.put("x") for _ in range(2)])
         assert proxy.holding.wait(WAIT)
-        proxy.reject.add(b"/v1/queue/submit")
+        proxy.reject.add(b"/v1/queue/put")
         proxy.rejection = b"HTTP/1.1 400 Bad\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
         proxy.cut = True
         proxy.resume.set()
@@ -239,7 +239,7 @@ def test_a_rejected_retry_does_not_fail_its_batch(cluster: Cluster, name: str) -
     with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
         queue = client.queue(name)._inner
         client.session()
-        proxy.lose.add(b"/v1/queue/submit")
+        proxy.lose.add(b"/v1/queue/put")
         good, bad = together(client, [queue.put("x"), queue.put("x", delay=1, due=datetime.now())])
         assert isinstance(good, int) and isinstance(bad, conclave.InvalidArgument)
 
@@ -255,7 +255,7 @@ def test_a_put_that_is_cancelled_before_it_is_sent_is_dropped(cluster: Cluster, 
         conclave.connect(proxy.endpoint) as client,
     ):
         queue = client.queue(name)
-        proxy.hold.add(b"/v1/queue/submit")
+        proxy.hold.add(b"/v1/queue/put")
         first = threads.submit(queue.put, "first")
         assert proxy.holding.wait(WAIT)
         assert together(client, [time_out()]) == [None]

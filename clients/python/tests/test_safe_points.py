@@ -209,14 +209,3 @@ def test_bad_arguments_change_nothing(client: Client, name: str) -> None:
     with pytest.raises(InvalidArgument):
         begin(client, "")
     assert gc.get() == 0 and not gc.release("backup")
-
-
-def test_an_old_member_asks_for_the_upgrade(proxy: Proxy, proxied: Client, name: str) -> None:
-    proxy.reject_text.add(b"/v1/safe_point/")
-    proxy.rejection = rejection(404, 12, "UNKNOWN_METHOD")
-    gc = proxied.safe_point(name)
-    for call in (gc.get, lambda: gc.release("backup"), lambda: begin(proxied, name)):
-        with pytest.raises(Error, match="finish the upgrade"):
-            call()
-    proxy.reject_text.clear()
-    assert begin(proxied, name)

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from harness import WAIT, Proxy, post, rejection, response, until
+from harness import WAIT, Proxy, post, response, until
 
 import conclave
 from conclave import Client, InvalidArgument, JobInfo, Matches, NewJob, Queue
@@ -28,7 +28,9 @@ def test_each_condition_selects_its_jobs(client: Client, name: str) -> None:
     dead = queue.put(body, headers={"run": "7"}, priority=3, group="g", batch=name)
     queue.take()[0].fail("No such user", dead=True)
     grouped, keyed = queue.put("x", group="g"), queue.put("x", group="gg", key="k")
-    assert queue.find(dead_only=True) == [
+    [info] = queue.find(dead_only=True)
+    assert info.enqueued_at and info.started_at and info.finished_at
+    assert info == (
         JobInfo(
             number=dead,
             status="dead",
@@ -40,8 +42,12 @@ def test_each_condition_selects_its_jobs(client: Client, name: str) -> None:
             group="g",
             batch=name,
             key="",
+            body_bytes=len(body),
+            enqueued_at=info.enqueued_at,
+            started_at=info.started_at,
+            finished_at=info.finished_at,
         )
-    ]
+    )
     assert found(queue, body="jürgen") == found(queue, error="no such") == [dead]
     assert found(queue, headers={"run": "7"}) == found(queue, batch=name) == [dead]
     assert found(queue, group="g") == [dead, grouped]
@@ -183,12 +189,3 @@ def test_a_change_that_has_not_begun_fails_over(
     number, proxy.rejection = client.queue(name).put("x"), response(503, NOT_LEADER)
     with conclave.connect([proxy.endpoint, *cluster.endpoints], timeout=WAIT) as moving:
         assert moving.queue(name).cancel_matching(body="x") == Matches([number], [])
-
-
-def test_a_change_needs_a_new_member(proxy: Proxy) -> None:
-    proxy.rejection = rejection(404, 12, "UNKNOWN_METHOD")
-    with conclave.connect(proxy.endpoint) as old:
-        for change in (old.queue("q").cancel_matching, old.queue("q").redrive_matching):
-            with pytest.raises(conclave.Error) as raised:
-                change(body="x")
-            assert raised.value.reason == "UPGRADE_UNFINISHED"

@@ -1,25 +1,28 @@
 """One worker for several queues."""
 
 import asyncio
-import os
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-from harness import WAIT, Proxy, free_port, post, rejection, response, server, until
+from harness import WAIT, Proxy, post, rejection, response, until
 
 import conclave
-from conclave import Client, Error, InvalidArgument, Job, NewJob, aio
+from conclave import Client, InvalidArgument, Job, NewJob, aio
 from conclave._transport import Body, Transport
 from conclave._wire import Json
 from conclave.tasks import App
 from conclave.testing import Cluster
 
-OLD_MEMBER = rejection(400, 3, "INVALID_ARGUMENT", "unrecognized field name 'queues' at line 1")
+
+def refuse_lists(proxy: Proxy, prefix: str) -> None:
+    """Refuses the takes that name several queues, as if one of them were forbidden."""
+    proxy.reject_text = {f'", "{prefix}'.encode()}
+    proxy.rejection = rejection(403, 7, "PERMISSION_DENIED")
 
 
 @contextmanager
@@ -55,18 +58,18 @@ def takes(monkeypatch: pytest.MonkeyPatch) -> list[Json]:
     return sent
 
 
-@pytest.mark.parametrize("is_member_old", [False, True])
+@pytest.mark.parametrize("is_refused", [False, True])
 def test_busy_queues_get_equal_turns_among_empty_ones(
-    proxy: Proxy, proxied: Client, name: str, is_member_old: bool
+    proxy: Proxy, proxied: Client, name: str, is_refused: bool
 ) -> None:
-    if is_member_old:
-        proxy.reject_text, proxy.rejection = {b'"queues"'}, OLD_MEMBER
+    if is_refused:
+        refuse_lists(proxy, name)
     queues, order = [f"{name}-{it}" for it in range(12)], list[str]()
     busy = [queues[3], queues[4], queues[10]]
     proxied.put_jobs(NewJob(queue, "") for queue in busy * 5)
     with working(proxied, [*queues, queues[3]], lambda job: order.append(job.queue)):
         until(lambda: len(order) == 15)
-    assert order == busy * 5 and proxy.rejected == is_member_old
+    assert order == busy * 5 and proxy.rejected == is_refused
 
 
 def test_in_order_a_later_queue_gets_only_what_is_left(cluster: Cluster, name: str) -> None:
@@ -112,57 +115,32 @@ def test_a_job_costs_as_many_log_entries_with_20_queues_as_with_one(
         assert cost([f"q{it}" for it in range(20)]) == cost(["alone"])
 
 
-def test_a_worker_goes_through_an_upgrade_and_changes_over(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, takes: list[Json]
+def test_a_worker_asks_for_all_queues_at_once_again_after_a_refusal(
+    proxy: Proxy, proxied: Client, name: str, monkeypatch: pytest.MonkeyPatch, takes: list[Json]
 ) -> None:
-    """Begins with 0.1.6 itself if `LAST_RELEASE_BINARY` names it, and else at its apply version."""
-    monkeypatch.setattr("conclave._takes.RETRY_LISTS_AFTER", 0.2)
-    port, queues, ran = free_port(), ["a", "b", "c"], set[int]()
-    endpoint, numbers = f"127.0.0.1:{port}", list[int]()
-    held = ["--members=default={peer}", "--hold-upgrade"]
-    old = os.environ.get("LAST_RELEASE_BINARY", cluster.binary)
-
-    def run_jobs() -> None:
-        numbers.extend(client.put_jobs(NewJob(queue, "") for queue in queues))
-        until(lambda: ran == set(numbers))
-
     def has_changed_over() -> bool:
         takes.clear()
-        run_jobs()
-        return bool(takes) and all("queues" in it for it in takes)
+        numbers = proxied.put_jobs(NewJob(queue, "") for queue in queues)
+        until(lambda: ran >= set(numbers))
+        return bool(takes) and all(len(it["queues"]) == 3 for it in takes)
 
-    with (
-        conclave.connect(endpoint, ttl=600, timeout=WAIT) as client,
-        ExitStack() as worker,
-    ):
-        with server(old, tmp_path, port, *held):
-            worker.enter_context(working(client, queues, lambda job: ran.add(job.number)))
-            run_jobs()
-            session = client.session()
-            with pytest.raises(Error) as failed:
-                client.work(queues, print, in_order=True)
-            assert failed.value.reason == "UPGRADE_UNFINISHED"
-            numbers.extend(client.put_jobs(NewJob(queue, "") for queue in queues * 5))
-        with server(cluster.binary, tmp_path, port), client, worker:
-            until(has_changed_over)
-            until(lambda: [waiting(endpoint, queue) for queue in queues] == [1, 1, 1])
-            assert not session.lost and not any(client.queue(it).find() for it in queues)
-
-
-def test_a_stop_keeps_the_session_while_an_old_member_refuses_the_take(
-    proxy: Proxy, proxied: Client
-) -> None:
-    proxy.reject_text, proxy.rejection, proxy.rejection_delay = {b'"queues"'}, OLD_MEMBER, 0.5
-    session = proxied.session()
-    with working(proxied, ["a", "b"], print):
-        until(lambda: proxy.rejected)
-    assert not session.lost
+    monkeypatch.setattr("conclave._takes.RETRY_LISTS_AFTER", 0.2)
+    queues, ran = [f"{name}-{it}" for it in "abc"], set[int]()
+    refuse_lists(proxy, name)
+    with working(proxied, queues, lambda job: ran.add(job.number)):
+        assert not has_changed_over()
+        proxy.reject_text = set()
+        until(has_changed_over)
 
 
 @pytest.mark.parametrize(
     "error",
-    [rejection(401, 16, "LOGIN_OVER"), response(404, {"message": "no route"})],
-    ids=["late token", "proxy without a route"],
+    [
+        rejection(401, 16, "LOGIN_OVER"),
+        response(404, {"message": "no route"}),
+        rejection(409, 9, "UPGRADE_UNFINISHED"),
+    ],
+    ids=["late token", "proxy without a route", "unfinished upgrade"],
 )
 def test_a_passing_rejection_does_not_make_a_worker_ask_each_queue(
     proxy: Proxy, name: str, tmp_path: Path, takes: list[Json], error: bytes
@@ -177,7 +155,7 @@ def test_a_passing_rejection_does_not_make_a_worker_ask_each_queue(
         proxy.reject = set()
         client.queue(name).put("")
         until(lambda: ran)
-    assert all("queues" in it for it in takes)
+    assert all(len(it["queues"]) == 2 for it in takes)
 
 
 def test_bad_lists_of_queues_are_rejected(client: Client, name: str) -> None:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
 
 import pytest
-from harness import WAIT, Proxy, contenders, post, rejection, until
+from harness import WAIT, Proxy, contenders, post, until
 
 import conclave
 from conclave import Client, Leadership, aio
@@ -146,17 +146,6 @@ def test_bad_transfers_and_priorities_change_nothing(client: Client, name: str) 
         with pytest.raises(conclave.InvalidArgument):
             election.campaign(priority=-1)
         assert not leadership.stepping_down
-
-
-def test_an_old_member_gets_a_priority_only_if_there_is_one(cluster: Cluster, name: str) -> None:
-    with Proxy(cluster.endpoints[0]) as proxy, conclave.connect(proxy.endpoint) as client:
-        proxy.reject_text |= {b'"priority"', b'"preempt_after_ms"'}
-        message = "invalid request: unrecognized field name 'priority' at line 1 column 69"
-        proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
-        client.election(name).lead(id, preempt_after=1)
-        with pytest.raises(conclave.Error) as raised:
-            client.election(name).campaign(priority=1).acquire()
-        assert raised.value.reason == "UPGRADE_UNFINISHED"
 
 
 def test_stopping_a_leader_loop_makes_it_step_down(client: Client, name: str) -> None:

@@ -620,8 +620,7 @@ class Client(Blocking[aio.Client]):
         """Like `Queue.work` for up to 100 queues, which share the `concurrency`.
 
         Queues with ready jobs take turns. With `in_order`, a later queue gets only what the earlier
-        ones cannot supply, so it can starve. That fails with `UPGRADE_UNFINISHED` until all members
-        run 0.1.7. The user needs write permission for every queue.
+        ones cannot supply, so it can starve. The user needs write permission for every queue.
         """
         names = served_queues(queues)
         _work(self._inner._engine, names, handler, concurrency, stop, stop_timeout, in_order)

@@ -56,7 +56,6 @@ class Claims:
         if ended := event.get("claim_ended"):
             self._on_ended(claim_of(ended["claim"]), _REASONS.get(ended.get("reason"), "lost"))
         elif attached := event.get("attached"):
-            # Members before 0.1.5 send neither field.
             self._on_list(attached.get("claims", []), int(attached.get("claims_up_to", 0)))
 
     def _on_ended(self, claim: Claim, reason: StopReason) -> None:

@@ -19,13 +19,13 @@ from ._requests import Request
 from ._session import Session
 from ._tasks import SIGNAL_POLL, log
 from ._threads import NativeThread
+from ._transport import PUT
 from ._wire import Json
 from .errors import Error
 
 if TYPE_CHECKING:
     from ._engine import Engine
 
-SUBMIT = "/v1/queue/submit"
 # The thread ends after this long without a job, and so makes way for that of another queue.
 IDLE_MAX = 0.1
 # The longest that a request waits for the callers of the previous one to resume.
@@ -86,7 +86,7 @@ class _Batch:
         try:
             data = json.dumps(self._body | session.id_fields(request.number)).encode()
             if is_sent := line.reserve():
-                self._response = line.attempt(SUBMIT, data, request)
+                self._response = line.attempt(PUT, data, request)
         except Exception as error:
             # The engine raises it again, and only for the job that it concerns.
             log.debug("failed to send jobs directly: %s", error)
@@ -107,7 +107,7 @@ class _Batch:
             raise
 
     def _start_repeating(self) -> None:
-        repetition = self._session.execute(SUBMIT, self._body, self._request)
+        repetition = self._session.execute(PUT, self._body, self._request)
         self._repetition = self._engine.background.spawn(repetition)
 
     async def _await_repetition(self) -> Json | None:

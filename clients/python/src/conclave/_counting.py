@@ -3,19 +3,7 @@
 from dataclasses import dataclass
 
 from ._engine import Link, Remote, brief, remote
-from ._wire import (
-    Data,
-    Fence,
-    Seconds,
-    decode,
-    encode,
-    encode_guard,
-    is_unknown_field,
-    millis,
-    present,
-    seconds,
-)
-from .errors import Error
+from ._wire import Data, Fence, Seconds, decode, encode, encode_guard, millis, present, seconds
 
 
 class Counter(Remote):
@@ -99,8 +87,7 @@ class Barrier(Remote):
         """Waits for all parties. One that times out or is interrupted leaves.
 
         An arrival replaces a waiting `party` of the same name, whose wait fails with the reason
-        `CANCELLED`, so a restarted process counts once. Until all members support names, they
-        fail with `UPGRADE_UNFINISHED`.
+        `CANCELLED`, so a restarted process counts once.
         """
         wait = seconds(wait, "barrier.wait: wait")
         millis(wait)
@@ -109,13 +96,7 @@ class Barrier(Remote):
         arrival = session.wait(
             "/v1/barrier/wait", body, wait, via=lambda it: waits.attend(it, wait)
         )
-        try:
-            response = await waits.supervise(arrival, wait, f"the barrier {self.name!r}")
-        except Error as error:
-            if is_unknown_field(error, "party"):
-                message = "a member is too old for named parties; finish the upgrade"
-                raise Error(message, "UPGRADE_UNFINISHED", error.may_have_applied) from error
-            raise
+        response = await waits.supervise(arrival, wait, f"the barrier {self.name!r}")
         return Passage(int(response["generation"]), response["index"])
 
 

@@ -166,7 +166,7 @@ class Drain:
             for queue in self._queues
             if (info := await queue._info())
             and not info["settings"].get("paused")
-            and any(int(info.get(count, 0)) for count in counts)
+            and any(int(info[count]) for count in counts)
         ]
 
 

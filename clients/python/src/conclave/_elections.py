@@ -1,7 +1,7 @@
 """Leader election."""
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from ._clock import sleep
@@ -11,19 +11,7 @@ from ._grants import Contention, Held
 from ._handlers import check_handler, check_ran
 from ._streams import Emit, Stream
 from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, log, until, wait_for
-from ._wire import (
-    Data,
-    Json,
-    Seconds,
-    decode,
-    encode,
-    invalid,
-    is_unknown_field,
-    millis,
-    needing_upgrade,
-    present,
-    seconds,
-)
+from ._wire import Data, Json, Seconds, decode, encode, invalid, millis, present, seconds
 from .errors import Error, Loss
 
 PRIORITY_MAX = 2**32 - 1
@@ -78,22 +66,12 @@ class Leadership(Held):
         await self._session.execute("/v1/election/proclaim", body)
 
     async def _send_release(self, body: Json) -> Json:
-        if self._has_failed:
-            try:
-                return await super()._send_release(body | {"failed": True})
-            except Error as error:
-                if not is_unknown_field(error, "failed"):
-                    raise
-        return await super()._send_release(body)
+        return await super()._send_release(body | {"failed": True} if self._has_failed else body)
 
 
 class Campaign(Contention[Leadership]):
     def __init__(self, link: Link, body: Json, wait: Seconds | None) -> None:
         super().__init__(link, Leadership, "campaign", body["name"], body, owner=None, wait=wait)
-
-    async def _acquire(self, owner: str, outer: list[Held]) -> Leadership:
-        with needing_upgrade("priorities") if "priority" in self._body else nullcontext():
-            return await super()._acquire(owner, outer)
 
 
 class Candidacy(Campaign):
@@ -229,8 +207,7 @@ class Election(Remote):
             call = waits.see_through(path, body | {"term": leader.term}, patience, subject)
         else:
             call = transport.call(path, body, idempotent=False, waits=True)
-        with needing_upgrade("transfers"):
-            successor = _leader(await call)
+        successor = _leader(await call)
         assert successor is not None
         return successor
 
@@ -264,7 +241,7 @@ class Election(Remote):
         rank = present(
             priority=priority, preempt_after_ms=millis(preempt_after, "campaign: preempt_after")
         )
-        # Old members reject these fields, which mean nothing without a priority.
+        # A preemption means nothing without a priority.
         return {"name": self.name, "value": encode(value)} | (rank if priority else {})
 
 

@@ -245,11 +245,12 @@ class Contention(Remote, Generic[H]):
         for grant in outer:
             if grant._session is session and service == "lock":
                 party = grant._party
-        advice = None if party == owner else {"party": party}
+        if party != owner:
+            body["party"] = party
         names = [it["name"] for it in self._body.get("locks", [self._body])]
         with self._engine.obstacles.waiting_for(names):
             response = await self._engine.waits.run(
-                lambda wait: session.wait(path, body, wait, cancel, advice=advice),
+                lambda wait: session.wait(path, body, wait, cancel),
                 self._wait,
                 # A reentrant acquire overtakes the waiters.
                 line="" if body.get("reentrant") else repr(self._body),

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from ._transport import Transport
-from ._wire import Json, invalid, needing_upgrade, present
+from ._wire import Json, invalid, present
 
 # The cluster's limit for the groups of one call.
 PER_CALL = 1000
@@ -45,7 +45,7 @@ class GroupInfo:
 
 
 class Groups:
-    """The calls for one queue's groups. An old member fails them with `UPGRADE_UNFINISHED`."""
+    """The calls for one queue's groups."""
 
     def __init__(self, transport: Transport, queue: str) -> None:
         self._transport, self._queue = transport, queue
@@ -74,9 +74,7 @@ class Groups:
                 return groups
 
     async def _call(self, method: str, fields: Json) -> Json:
-        body = {"queue": self._queue} | fields
-        with needing_upgrade("the pauses, limits and list of groups"):
-            return await self._transport.call(f"/v1/queue/{method}", body)
+        return await self._transport.call(f"/v1/queue/{method}", {"queue": self._queue} | fields)
 
 
 def checked_rate(rate: int | None, option: str) -> int | None:
@@ -90,7 +88,7 @@ def checked_rate(rate: int | None, option: str) -> int | None:
 
 
 def encode_rate(count: int | None, period_ms: int | None, burst: int | None) -> Json | None:
-    """None if nothing changes, since an old member rejects the field whatever its value."""
+    """None if nothing changes."""
     return present(rate_max=count, rate_period_ms=period_ms, burst_max=burst) or None
 
 

@@ -15,6 +15,7 @@ from ._progress import Progress
 from ._session import Session
 from ._tasks import RETRY_PAUSE, log
 from ._tracing import send_traced, trace_of
+from ._transport import FINISH
 from ._wire import (
     Data,
     Fence,
@@ -23,9 +24,7 @@ from ._wire import (
     decode,
     encode,
     encode_guard,
-    is_unknown_field,
     millis,
-    needing_upgrade,
     present,
     seconds,
     to_bytes,
@@ -129,7 +128,7 @@ _FIELDS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "keep_key": ("key_kept_ms", lambda it: millis(it, "job: keep_key")),
     "attempt_timeout": ("attempt_timeout_ms", lambda it: millis(it, "job: attempt_timeout")),
     "keep_result": ("result_kept_ms", lambda it: millis(it, "job: keep_result")),
-    # So are these defaults, since an old member rejects these fields whatever their value.
+    # So are these defaults, since the outbox rejects the fields that it lacks.
     "batch": ("batch", lambda it: it or None),
     "after": ("after", _names),
     "even_if_failed": ("even_if_failed", lambda it: it or None),
@@ -183,12 +182,11 @@ class JobFields:
 
     `scheduled_for` is the run time, in UTC, for which a schedule enqueued the job, or else None.
     `awaited` has the outcome of each batch in `after`, by name. A batch that had finished before
-    the job was enqueued, or before all members ran 0.1.4, is absent.
+    the job was enqueued is absent.
 
     `last_attempt` says that the job is dead if this run reports a failure. It can be true in
     several runs, and a job can die without its handler, so read it only where you catch an error.
-    `snoozes` counts the job's snoozes with a delay, and `enqueued_at` is in UTC. Members before
-    0.1.7 leave them 0 and None.
+    `snoozes` counts the job's snoozes with a delay, and `enqueued_at` is in UTC.
     """
 
     def __init__(self, taken: Json) -> None:
@@ -202,16 +200,16 @@ class JobFields:
         self.priority: int = job["priority"]
         self.group: str = job["group"]
         self.key: str = job["key"]
-        self.batch: str = job.get("batch", "")
+        self.batch: str = job["batch"]
         self.scheduled_for: datetime | None = time_of(job, "scheduled_ms")
-        self.last_attempt: bool = taken.get("last_attempt", False)
-        self.snoozes: int = taken.get("snoozes", 0)
+        self.last_attempt: bool = taken["last_attempt"]
+        self.snoozes: int = taken["snoozes"]
         self.enqueued_at: datetime | None = time_of(taken, "enqueued_ms")
         self.awaited: dict[str, BatchOutcome] = {
             it["batch"]: BatchOutcome(
                 done=int(it["done"]), dead=int(it["dead"]), cancelled=int(it["cancelled"])
             )
-            for it in job.get("awaited", ())
+            for it in job["awaited"]
         }
 
     def __repr__(self) -> str:
@@ -242,7 +240,7 @@ class Job(Resource, JobFields):
         self._claim_end: StopReason | None = None
         # The first one counts. Several threads append, and a lock could deadlock a signal handler.
         self._stop_reasons: list[StopReason] = []
-        self._progress = Progress(taken.get("progress"))
+        self._progress = Progress(taken["progress"])
         session.claims.add(self._id, self._on_claim_ended)
         if session.loss:
             session.claims.end(self._id)
@@ -272,9 +270,9 @@ class Job(Resource, JobFields):
         """Sets a JSON value that `JobRef.status` shows and the next attempt receives. Never waits.
 
         It is saved about a second later, and with a failure, snooze or release. So after a crash,
-        the job repeats its last steps. A cluster that lacks space, or is older than 0.1.7, does not
-        save it, which is logged once. Raises `InvalidArgument` for more than 1,024 bytes or a NaN,
-        and `TypeError` for a type that JSON lacks.
+        the job repeats its last steps. A cluster that lacks space does not save it, which is logged
+        once. Raises `InvalidArgument` for more than 1,024 bytes or a NaN, and `TypeError` for a
+        type that JSON lacks.
         """
         engine, progress = self._engine, self._progress
         progress.set(value)
@@ -328,7 +326,7 @@ class Job(Resource, JobFields):
 
         With `group`, no job of its group starts for that time, which is raised to a second or cut
         to 24 hours. An ordered job keeps its place. Only the job itself is snoozed if it has no
-        group, if the user may not write to the queue, or until all members run 0.1.7.
+        group, or if the user may not write to the queue.
         """
         await self._snooze(_snooze_delay(delay, "snooze: delay"), _checked_flag(group))
 
@@ -414,8 +412,7 @@ class Job(Resource, JobFields):
         if body.keys() == {"results"} and self._reports == 1:
             response, _ = await self._session.results.submit(self.queue, body["results"][0])
         else:
-            with needing_upgrade("these job options"):
-                response = await self._execute(body)
+            response = await self._execute(body)
             self._session.progress.note_dropped(response)
         if self._id in map(claim_of, response["stale"]):
             self._session.claims.end(self._id)
@@ -423,27 +420,22 @@ class Job(Resource, JobFields):
 
     async def _execute(self, body: Json) -> Json:
         async def complete(jobs: list[Json]) -> Json:
-            return await self._session.execute("/v1/queue/complete", body | {"jobs": jobs})
+            return await self._session.execute(FINISH, body | {"jobs": jobs})
 
         if "jobs" in body:
             return await send_traced(self._trace, body["jobs"], complete)
         if any("group" in it for it in body.get("snoozes", ())):
             return await self._snooze_group(body)
-        return await self._session.execute("/v1/queue/complete", body)
+        return await self._session.execute(FINISH, body)
 
     async def _snooze_group(self, body: Json) -> Json:
         """Snoozes only the job if the group is refused, since the claim has to end either way."""
         try:
-            return await self._session.execute("/v1/queue/complete", body)
-        except Error as error:
-            if is_unknown_field(error, "group"):
-                self._session.warnings.once("snoozes pause no group until all members run 0.1.7")
-            elif isinstance(error, PermissionDenied):
-                self._session.warnings.once("snoozing a job without its group: %s", str(error))
-            else:
-                raise
+            return await self._session.execute(FINISH, body)
+        except PermissionDenied as error:
+            self._session.warnings.once("snoozing a job without its group: %s", str(error))
         snoozes = [{"claim": it["claim"], "delay_ms": it["delay_ms"]} for it in body["snoozes"]]
-        return await self._session.execute("/v1/queue/complete", body | {"snoozes": snoozes})
+        return await self._session.execute(FINISH, body | {"snoozes": snoozes})
 
     def _lost(self) -> ClaimLost:
         return ClaimLost(f"job {self.number} is no longer claimed", "STALE_CLAIMS")

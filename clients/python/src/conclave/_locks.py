@@ -7,7 +7,7 @@ from ._grants import Contention, Held
 from ._holdings import RELEASED
 from ._requests import Request
 from ._session import Session
-from ._wire import Json, Seconds, invalid, millis, needing_upgrade, present
+from ._wire import Json, Seconds, invalid, millis, present
 
 RELEASE = "/v1/lock/release"
 AT_LEAST_MS_MAX = 24 * 3600 * 1000
@@ -101,7 +101,3 @@ class MinimumHold(Contention[Grant]):
             raise invalid(f"at_least must be at most 24 hours, not {at_least_ms / 1000} seconds")
         body = options | {"name": name}
         super().__init__(link, Grant, "acquire", name, body, owner=owner, wait=0)
-
-    async def _acquire(self, owner: str, outer: list[Held]) -> Grant:
-        with needing_upgrade("at_least"):
-            return await super()._acquire(owner, outer)

@@ -14,7 +14,7 @@ from ._holdings import RELEASED
 from ._session import Session
 from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, Tasks, acquire, log, until
 from ._threads import Callback
-from ._wire import Json, needing_upgrade
+from ._wire import Json
 from .errors import Error, LockLost, PermissionDenied, SessionLost
 
 # A worker outlasts these, but a join would be refused until someone steps in.
@@ -118,8 +118,7 @@ class _Membership:
         session.holdings.members[self._identity["owner"]] = self._on_grant
         self._may_have_joined = True
         try:
-            with needing_upgrade("slots"):
-                await session.execute("/v1/slots/join", self._member.request | self._identity)
+            await session.execute("/v1/slots/join", self._member.request | self._identity)
         except Error as error:
             self._may_have_joined = error.may_have_applied
             del session.holdings.members[self._identity["owner"]]
@@ -150,8 +149,7 @@ class _Membership:
             raise
 
     async def _send_leave(self, *, drain: bool) -> Json:
-        with needing_upgrade("slots"):
-            return await self._session.execute("/v1/slots/leave", self._identity | {"drain": drain})
+        return await self._session.execute("/v1/slots/leave", self._identity | {"drain": drain})
 
     def _on_grant(self, grant: Json, revision: int) -> None:
         if (token := int(grant["token"])) <= self._highest_token:

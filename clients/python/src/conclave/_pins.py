@@ -7,7 +7,6 @@ from ._engine import Engine
 from ._session import Session
 from ._tasks import log, wait_for
 from ._transport import RENEW
-from ._wire import needing_upgrade
 from .errors import Error
 
 MOVE_INTERVAL = 10.0
@@ -94,5 +93,4 @@ class Pin:
 
     async def _send(self, at: int) -> None:
         body = {"name": self._name, "session_id": self._session.id, "at": at}
-        with needing_upgrade("safe points"):
-            await self._session.retry("/v1/safe_point/pin", lambda: body)
+        await self._session.retry("/v1/safe_point/pin", lambda: body)

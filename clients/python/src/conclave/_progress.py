@@ -39,16 +39,15 @@ def encode_progress(value: object) -> str:
     return text
 
 
-def decode_progress(text: str | None) -> Any:
+def decode_progress(text: str) -> Any:
     return json.loads(text) if text else None
 
 
 class Progress:
     """The progress of one attempt. Any thread may use it."""
 
-    def __init__(self, inherited: str | None = None) -> None:
-        """`inherited` is what the take had: empty for no value, and None before version 10."""
-        self.can_be_saved = inherited is not None
+    def __init__(self, inherited: str = "") -> None:
+        """`inherited` is what an earlier attempt has saved, or else empty."""
         self.is_queued = False
         self._inherited = inherited
         self._latest: str | None = None
@@ -60,8 +59,8 @@ class Progress:
         self._latest = encode_progress(value)
 
     def update(self, claim: Claim) -> Json | None:
-        """The entry for a request, if this attempt has set a value that the cluster can store."""
-        if self._latest is None or not self.can_be_saved:
+        """The entry for a request, if this attempt has set a value."""
+        if self._latest is None:
             return None
         return {"claim": encode_claim(claim), "value": self._latest}
 
@@ -79,9 +78,7 @@ class ProgressSaver:
 
     def add(self, claim: Claim, progress: Progress) -> None:
         """Saves the value that `progress` has when its turn comes, unless the claim has ended."""
-        if not progress.can_be_saved:
-            self._warnings.once("progress is not saved until the cluster is upgraded to 0.1.7")
-        elif self._claims.is_live(claim):
+        if self._claims.is_live(claim):
             self._changed[claim] = progress
             if not self._is_running:
                 self._is_running = True

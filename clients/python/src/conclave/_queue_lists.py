@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from ._engine import Engine
 from ._jobs import Job
 from ._take_call import take_jobs
-from ._wire import Json, invalid
+from ._wire import Json, invalid, require
 
 # The cluster's limit for one take.
 QUEUES_MAX = 100
@@ -56,7 +56,8 @@ def served_queues(queues: str | Iterable[str]) -> list[str]:
 async def queue_info(engine: Engine, name: str) -> Json:
     """What the cluster says about a queue; empty if it does not exist."""
     response = await engine.transport.call("/v1/queue/list", {"queue": name})
-    return next((it for it in response["queues"] if it["name"] == name), {})
+    found = (require(it, "paused_groups") for it in response["queues"] if it["name"] == name)
+    return next(found, {})
 
 
 def _is_active(info: Json) -> bool:

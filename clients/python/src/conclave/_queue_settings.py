@@ -48,13 +48,12 @@ class QueueSettings:
 
 
 def decode_settings(info: Json) -> QueueSettings:
-    # Old members omit the parts that they lack.
-    fields: Json = info["settings"] | info.get("policy", {}) | info.get("ordering", {})
+    fields: Json = info["settings"] | info["policy"] | info["ordering"]
 
     def number(name: str) -> int:
         return int(fields.get(name, 0))
 
-    group_rate: Json = info.get("group_rate") or {}
+    group_rate: Json = info["group_rate"]
     return QueueSettings(
         attempts=number("attempts_max"),
         backoff=number("backoff_ms") / 1000,
@@ -74,7 +73,7 @@ def decode_settings(info: Json) -> QueueSettings:
         halt_on_dead=fields.get("halt_on_dead", False),
         group_concurrency=number("group_concurrency") or 1,
         fair=fields.get("fair", False),
-        unordered=info.get("unordered", False),
+        unordered=info["unordered"],
         group_rate=group_rate.get("rate_max", 0),
         group_rate_period=int(group_rate.get("rate_period_ms", 0)) / 1000 or 1.0,
         group_burst=group_rate.get("burst_max", 0),

@@ -23,7 +23,7 @@ from ._take_call import take_jobs
 from ._takes import Takes
 from ._tasks import Stop
 from ._tracing import may_fit_untraced, send_traced, traced
-from ._transport import LARGE_BODY, SILENCE_MAX
+from ._transport import LARGE_BODY, PUT, SILENCE_MAX
 from ._wire import (
     Data,
     Fence,
@@ -34,7 +34,6 @@ from ._wire import (
     from_unix_millis,
     invalid,
     millis,
-    needing_upgrade,
     present,
     seconds,
 )
@@ -124,9 +123,8 @@ class Queue(Remote):
         self, put: _spans.Put, guard: Fence | None, *, key_is_unique: bool = False
     ) -> Submitted:
         async def merge(jobs: list[Json]) -> list[Submitted]:
-            with needing_upgrade("these job options"):
-                session = await self._engine.session()
-                response, index = await session.puts.submit(self.name, jobs[0])
+            session = await self._engine.session()
+            response, index = await session.puts.submit(self.name, jobs[0])
             return [submitted(response, index)]
 
         if not _may_merge(put.jobs[0], guard, key_is_unique):
@@ -206,7 +204,7 @@ class Queue(Remote):
     async def cancel(self, number: int) -> bool:
         """Deletes a job, and tells its worker if it has one. Returns whether it was unfinished.
 
-        A job that is done keeps its key and its result, once all members run 0.1.4.
+        A job that is done keeps its key and its result.
         The job may be in any queue. `job(number).cancel()` sees only this one.
         """
         return await self._cancel(number)
@@ -230,7 +228,7 @@ class Queue(Remote):
 
         With `finished`, it searches the done and cancelled jobs that `keep_result` keeps instead,
         the last to finish first. Only `group`, `key` and `body` are allowed then, and `body` sees
-        the first 100 bytes. That fails with `UPGRADE_UNFINISHED` until all members run 0.1.7.
+        the first 100 bytes.
         """
         return await Search(self._engine.transport, self.name, conditions).find(limit, finished)
 
@@ -240,7 +238,6 @@ class Queue(Remote):
 
         A job goes before the one that holds it back, with the exceptions in Conclave's guarantees.
         It is atomic only for up to 1,000 jobs, so after an error call it again for the rest.
-        A member before 0.1.5 fails it with `UPGRADE_UNFINISHED`.
         """
         return await Search(self._engine.transport, self.name, conditions).cancel()
 
@@ -273,8 +270,7 @@ class Queue(Remote):
             name=name, cron=cron, zone=zone, every_ms=millis(every, "schedule: every")
         )
         request |= {"run_missed": run_missed, "job": NewJob(self.name, body, **options)._encoded}
-        with needing_upgrade("these job options"):
-            response = await self._engine.transport.call("/v1/queue/declare", request)
+        response = await self._engine.transport.call("/v1/queue/schedule", request)
         return [from_unix_millis(ms) for ms in response["next_ms"]]
 
     @brief
@@ -324,7 +320,7 @@ class Queue(Remote):
         not wait for each other.
 
         `group_rate` limits each group as `rate` limits the queue, and also applies to jobs that
-        already wait. It fails with `UPGRADE_UNFINISHED` until all members run 0.1.7.
+        already wait.
         """
         settings = present(
             attempts_max=attempts,
@@ -354,22 +350,7 @@ class Queue(Remote):
         body |= present(
             unordered=unordered, group_rate=encode_rate(group_rate, period_ms, group_burst)
         )
-        is_off = {"group_rate": group_rate == 0, "unordered": unordered is False}
-        await self._set_policy(body, [option for option in is_off if is_off[option]])
-
-    async def _set_policy(self, body: Json, turned_off: list[str]) -> None:
-        """A cluster that lacks an option has it turned off, so copied settings still work there.
-
-        After each rejection this leaves out one more of `turned_off`, which has the newest first.
-        """
-        try:
-            with needing_upgrade("these queue settings"):
-                await self._engine.transport.call("/v1/queue/set_policy", body)
-        except Error as error:
-            if not turned_off or error.reason != "UPGRADE_UNFINISHED":
-                raise
-            older = {field: value for field, value in body.items() if field != turned_off[0]}
-            await self._set_policy(older, turned_off[1:])
+        await self._engine.transport.call("/v1/queue/set_policy", body)
 
     @brief
     async def settings(self) -> QueueSettings | None:
@@ -391,8 +372,7 @@ class Queue(Remote):
         """Starts no job of this group for `duration` seconds, or else until `resume_group`.
 
         The group need not have jobs. It accepts puts, and its running jobs go on. A pause never
-        shortens an earlier one. Like `resume_group` and `limit_group`, this fails with
-        `UPGRADE_UNFINISHED` until all members run 0.1.7.
+        shortens an earlier one.
         """
         pause_ms = millis(duration, "pause_group: duration")
         await self._groups.configure(group, paused=True, pause_ms=pause_ms)
@@ -426,7 +406,7 @@ class Queue(Remote):
         """The groups that have jobs, a pause or limits of their own. The list is no snapshot.
 
         It has up to `limit`, at most 1,000, with the most waiting jobs first. With None, it has all
-        of them, by name. A member before 0.1.7 fails this and `group` with `UPGRADE_UNFINISHED`.
+        of them, by name.
         """
         if limit is None:
             return await self._groups.by_name(paused_only)
@@ -471,8 +451,7 @@ async def work(
 async def put_jobs(engine: Engine, put: _spans.Put, guard: Fence | None) -> list[Submitted]:
     async def submit(jobs: list[Json]) -> list[Submitted]:
         body = present(jobs=jobs, guard=encode_guard(guard))
-        with needing_upgrade("these job options"):
-            response = await (await engine.session()).execute("/v1/queue/submit", body)
+        response = await (await engine.session()).execute(PUT, body)
         return [submitted(response, index) for index in range(len(jobs))]
 
     put.submitted = await send_traced(put.trace, put.jobs, submit)
@@ -499,8 +478,7 @@ def _put_directly(
 def _put_combined(engine: Engine, put: _spans.Put) -> Submitted | None:
     [job] = traced(put.trace, put.jobs)
     try:
-        with needing_upgrade("these job options"):
-            place = engine.combiners.submit(job) if is_small(job) else None
+        place = engine.combiners.submit(job) if is_small(job) else None
     except Error as error:
         if put.trace and may_fit_untraced(error):
             return None
@@ -512,8 +490,7 @@ def _put_combined(engine: Engine, put: _spans.Put) -> Submitted | None:
 
 
 async def batch_progress(engine: Engine, name: str) -> BatchProgress:
-    with needing_upgrade("batches"):
-        batch = await engine.transport.call("/v1/queue/show_batch", {"name": name})
+    batch = await engine.transport.call("/v1/queue/show_batch", {"name": name})
     counts = ("total", "done", "cancelled", "waiting", "claimed", "dead", "awaited_by")
     return BatchProgress(
         finished=batch["finished"],

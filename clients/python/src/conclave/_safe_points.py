@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 from ._engine import Link, Remote, brief, remote
 from ._pins import Pin, Transaction
-from ._wire import Json, Seconds, invalid, millis, needing_upgrade
+from ._wire import Json, Seconds, invalid, millis
 
 
 class SafePoint(Remote):
@@ -86,10 +86,8 @@ class SafePoint(Remote):
 
     async def _call(self, method: str, fields: Json) -> Json:
         transport = self._engine.transport
-        with needing_upgrade("safe points"):
-            return await transport.call(f"/v1/safe_point/{method}", {"name": self.name} | fields)
+        return await transport.call(f"/v1/safe_point/{method}", {"name": self.name} | fields)
 
     async def _execute(self, method: str, fields: Json) -> Json:
         session = await self._engine.session()
-        with needing_upgrade("safe points"):
-            return await session.execute(f"/v1/safe_point/{method}", {"name": self.name} | fields)
+        return await session.execute(f"/v1/safe_point/{method}", {"name": self.name} | fields)

@@ -1,14 +1,14 @@
 """Searches a queue, and cancels or redrives the matches."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, TypedDict
 
 from ._groups import GroupInfo
 from ._job_state import state_of
 from ._transport import Transport
-from ._wire import Data, Json, decode, encode, invalid, needing_upgrade
+from ._wire import Data, Json, decode, encode, invalid
 
 # The cluster's limit for the jobs of one call.
 PER_CALL = 1000
@@ -48,17 +48,16 @@ class JobInfo:
     group: str
     batch: str
     key: str
-    # Equality ignores the rest, since programs for 0.1.6 compare with values that lack it.
-    body_bytes: int = field(default=0, compare=False)
+    body_bytes: int = 0
     """The size of the whole body."""
-    snoozes: int = field(default=0, compare=False)
-    progress: Any = field(default=None, compare=False)
-    enqueued_at: datetime | None = field(default=None, compare=False)
-    started_at: datetime | None = field(default=None, compare=False)
-    finished_at: datetime | None = field(default=None, compare=False)
-    worker: str = field(default="", compare=False)
+    snoozes: int = 0
+    progress: Any = None
+    enqueued_at: datetime | None = None
+    started_at: datetime | None = None
+    finished_at: datetime | None = None
+    worker: str = ""
     """The name of the session that has claimed it."""
-    group_info: GroupInfo | None = field(default=None, compare=False)
+    group_info: GroupInfo | None = None
 
 
 @dataclass(frozen=True)
@@ -90,19 +89,16 @@ class Search:
     async def find(self, limit: int | None, finished: bool) -> list[JobInfo]:
         if limit is not None and limit < 1:
             raise invalid("the limit must be positive")
-        # An old member rejects the field whatever its value.
-        found = await (self.scan(limit, finished=True) if finished else self.scan(limit))
-        return list(map(_job_info, found))
+        return list(map(_job_info, await self.scan(limit, finished=finished)))
 
     async def scan(self, limit: int | None = None, **fields: object) -> list[Json]:
         """The matches as the cluster describes them. `fields` are added to the requests."""
         found: list[Json] = []
         request = self._request | fields | {"limit": min(limit or PER_CALL, PER_CALL)}
         while True:
-            with needing_upgrade("this search"):
-                step = await self._transport.call("/v1/queue/find", request)
+            step = await self._transport.call("/v1/queue/find", request)
             found += step["jobs"]
-            rest = _rest(step, "finished" in request)
+            rest = _rest(step, bool(fields.get("finished")))
             if not rest or (limit and len(found) >= limit):
                 return found[:limit]
             request |= rest
@@ -120,8 +116,7 @@ class Search:
     async def _change(self, path: str) -> Matches:
         if not self._conditions:
             raise invalid("changing the matches of a search needs at least one condition")
-        with needing_upgrade("changing the matches of a search"):
-            steps = await self._transport.call_in_steps(path, {"search": self._request})
+        steps = await self._transport.call_in_steps(path, {"search": self._request})
         return Matches(_numbers(steps, "numbers"), _numbers(steps, "skipped"))
 
 
@@ -146,6 +141,6 @@ def _job_info(info: Json) -> JobInfo:
         body_bytes=int(info["body_bytes"]),
         headers=job["headers"],
         priority=job["priority"],
-        batch=job.get("batch", ""),
-        worker=info.get("worker", ""),
+        batch=job["batch"],
+        worker=info["worker"],
     )

@@ -19,8 +19,8 @@ from ._pools import Pool
 from ._progress import ProgressSaver
 from ._requests import Request, Requests, to_engine, unapplied
 from ._tasks import STOP_POLL, Interrupted, Scopes, Tasks, Warnings, log, wait_for, warn_soon
-from ._transport import RENEW, URGENT, Transport
-from ._wire import SESSION_ENDS, Json, encode, is_unknown_field, millis, present, revision_of
+from ._transport import FINISH, PUT, RENEW, URGENT, Transport
+from ._wire import SESSION_ENDS, Json, TooOld, encode, millis, present, revision_of
 from .errors import Error, Loss, PermissionDenied, SessionLost, Unauthenticated, Unavailable
 
 if TYPE_CHECKING:
@@ -53,8 +53,8 @@ class Session:
         self.claims = Claims()
         self.warnings = Warnings()
         self.pins: dict[str, Pin] = {}
-        self.puts = self._batches("/v1/queue/submit", "jobs")
-        self.results = self._batches("/v1/queue/complete", "results")
+        self.puts = self._batches(PUT, "jobs")
+        self.results = self._batches(FINISH, "results")
         # Whether a key or counter may end with the session.
         self.has_ephemerals = False
         self._transport, self._cleanups = transport, cleanups
@@ -68,7 +68,7 @@ class Session:
         self._tasks = Tasks()
         # With a request ID, an attempt that arrives late cannot overwrite a newer value.
         self.progress = ProgressSaver(
-            lambda body: self.execute("/v1/queue/complete", body), self.claims, self._tasks
+            lambda body: self.execute(FINISH, body), self.claims, self._tasks
         )
         self._tasks.spawn(self._keep_alive()).add_done_callback(self._on_renewals_ended)
         self._tasks.spawn(self._follow_events())
@@ -191,38 +191,31 @@ class Session:
         wait: float | None,
         undo: Callable[[int], Awaitable[object]] | None = None,
         *,
-        advice: Json | None = None,
         via: Callable[[Send], Awaitable[Json]] = lambda send: send(),
     ) -> Json:
         """Like `execute`, for a request that waits in the cluster. Adds its ID as `request`.
 
-        If it is abandoned, `undo` (by default `withdraw`) runs in the background. The fields in
-        `advice` are left out for old members. `via` may send the request several times.
+        If it is abandoned, `undo` (by default `withdraw`) runs in the background. `via` may send
+        the request several times.
         """
         wait_ms, started, request = millis(wait), now(), Request()
-        is_advised = bool(advice) and not self._transport.lacks(path)
         was_sent = is_abandoned = False
 
         def attempt() -> Json:
             # Zero means "do not wait", but the last attempt of a wait still has to.
             left = wait_ms and max(wait_ms - int((now() - started) * 1000), 1)
-            fields = body | advice if advice and is_advised else body
-            return fields | self.id_fields(self._number(request)) | present(wait_ms=left)
+            return body | self.id_fields(self._number(request)) | present(wait_ms=left)
 
         async def send() -> Json:
-            nonlocal is_advised, was_sent
-            while True:
-                try:
-                    return await self.retry(path, attempt, waits=wait_ms != 0)
-                except asyncio.CancelledError:
-                    was_sent = True
-                    raise
-                except Error as error:
-                    error.may_have_applied = was_sent = was_sent or error.may_have_applied
-                    if not (is_advised and is_unknown_field(error)):
-                        raise
-                self._transport.note_lack(path)
-                is_advised = False
+            nonlocal was_sent
+            try:
+                return await self.retry(path, attempt, waits=wait_ms != 0)
+            except asyncio.CancelledError:
+                was_sent = True
+                raise
+            except Error as error:
+                error.may_have_applied = was_sent = was_sent or error.may_have_applied
+                raise
 
         try:
             return await via(send) | {"request": request.number}
@@ -306,7 +299,7 @@ class Session:
                 )
             except Error as error:
                 is_late = path in URGENT and self._transport.is_late_token(error)
-                is_report = path == "/v1/queue/complete" and isinstance(error, Unauthenticated)
+                is_report = path == FINISH and isinstance(error, Unauthenticated)
                 if not (is_late or is_report):
                     raise
                 log.log(level, "retrying %s: %s", path, str(error))
@@ -413,7 +406,7 @@ def _default_name() -> str:
 
 def _leaves_wait(error: Error) -> bool:
     """Whether a retry was refused before it reached the wait that an earlier attempt began."""
-    if isinstance(error, PermissionDenied | Unauthenticated) or is_unknown_field(error):
+    if isinstance(error, PermissionDenied | Unauthenticated | TooOld):
         return True
-    # An error without a reason comes from a proxy or an old server.
+    # An error without a reason comes from a proxy.
     return error.reason in ("", "REQUEST_TOO_LARGE")

@@ -12,7 +12,7 @@ from ._handlers import check_handler
 from ._membership import Calls, Member, Slot
 from ._slot_calls import TaskCalls
 from ._tasks import SIGNAL_POLL, Stop, wait_for
-from ._wire import Data, Json, Seconds, decode, encode, invalid, needing_upgrade
+from ._wire import Data, Json, Seconds, decode, encode, invalid, require
 
 _DRAIN = "/v1/slots/drain"
 
@@ -90,8 +90,7 @@ class Slots(Remote):
     @brief
     async def members(self) -> list[SlotMember]:
         """The members and their slots, in the order in which they joined. Linearizable."""
-        with needing_upgrade("slots"):
-            response = await self._engine.transport.call("/v1/slots/list", {"name": self.name})
+        response = await self._engine.transport.call("/v1/slots/list", {"name": self.name})
         return [_slot_member(it) for slots in response["slots"] for it in slots["members"]]
 
     @remote
@@ -112,15 +111,13 @@ class Slots(Remote):
         it, and it is safe to repeat.
         """
         body, subject = {"name": self.name, "value": encode(value)}, f"the drain of {value!r}"
-        with needing_upgrade("drains"):
-            await self._engine.waits.see_through(_DRAIN, body, HANDOVER_PATIENCE, subject)
+        await self._engine.waits.see_through(_DRAIN, body, HANDOVER_PATIENCE, subject)
 
     @brief
     async def resume(self, value: Data) -> None:
         """Ends the drain and the bench of this value. Does not wait for slots to move."""
         body = {"name": self.name, "value": encode(value), "resume": True}
-        with needing_upgrade("drains"):
-            await self._engine.transport.call(_DRAIN, body)
+        await self._engine.transport.call(_DRAIN, body)
 
     def _election(self, index: int) -> Election:
         if not 0 <= (index := operator.index(index)) < self.count:
@@ -133,6 +130,7 @@ class Slots(Remote):
 
 
 def _slot_member(member: Json) -> SlotMember:
+    require(member, "drained")
     return SlotMember(
         value=decode(member["value"]),
         session_id=int(member["session_id"]),
@@ -140,8 +138,7 @@ def _slot_member(member: Json) -> SlotMember:
         slots=tuple(member["slots"]),
         stepping_down=tuple(member["stepping_down"]),
         draining=member["draining"],
-        # Old servers lack these.
-        benched=int(member.get("benched_ms", 0)) / 1000,
-        bench_reason=member.get("bench_reason", ""),
-        drained=member.get("drained", False),
+        benched=int(member["benched_ms"]) / 1000,
+        bench_reason=member["bench_reason"],
+        drained=member["drained"],
     )

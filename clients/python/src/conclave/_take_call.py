@@ -1,5 +1,6 @@
 """The call that claims jobs from one queue or from several, and what undoes it."""
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -8,11 +9,11 @@ from ._claims import claim_of, encode_claim
 from ._engine import Engine
 from ._jobs import Job
 from ._session import Session
-from ._wire import Json, needing_upgrade, present
+from ._transport import FINISH
+from ._wire import Json, TooOld, present
 from .errors import Error, PermissionDenied, WaitTimeout
 
 PATH = "/v1/queue/take"
-FEATURE = "a worker for several queues"
 
 
 async def take_jobs(
@@ -24,10 +25,10 @@ async def take_jobs(
 ) -> list[Job]:
     """Claims up to `count` jobs, from the earlier queues first; none if `wait` passes first.
 
-    Cancelling it gives back whatever it has claimed. Several queues need apply version 10.
+    Cancelling it gives back whatever it has claimed.
     """
-    body: Json = {"queue": queues[0]} if len(queues) == 1 else {"queues": list(queues)}
-    body |= present(max=count, timeout_ms=timeout_ms)
+    # Also for one queue, so that a server that is too old rejects the call before it claims a job.
+    body = present(queues=list(queues), max=count, timeout_ms=timeout_ms)
     session = await engine.session()
 
     async def call(left: float | None) -> Json:
@@ -37,10 +38,12 @@ async def take_jobs(
         return response
 
     try:
-        with needing_upgrade(FEATURE):
-            response = await engine.takes.run(call, wait, line=f"queues {sorted(queues)}")
+        response = await engine.takes.run(call, wait, line=f"queues {sorted(queues)}")
     except WaitTimeout:
         return []
+    if "progress" not in response["jobs"][0]:
+        await asyncio.shield(engine.cleanups.spawn(_release(session, response)))
+        raise TooOld.because("their upgrade is not finished")
     return [Job(engine, session, taken) for taken in response["jobs"]]
 
 
@@ -49,13 +52,15 @@ async def _undo(session: Session, body: Json, request: int) -> None:
     # The request may have claimed jobs already, which only its response names.
     again = body | {"wait_ms": 0}
     try:
-        with needing_upgrade(FEATURE):
-            taken = await session.retry(PATH, lambda: again | session.id_fields(request))
+        taken = await session.retry(PATH, lambda: again | session.id_fields(request))
     except Error as error:
-        # A cluster that cannot take from several queues has claimed nothing either.
-        if error.reason in ("CANCELLED", "UPGRADE_UNFINISHED"):
+        if error.reason == "CANCELLED":
             return
         raise
+    await _release(session, taken)
+
+
+async def _release(session: Session, taken: Json) -> None:
     if claims := [encode_claim(claim_of(job)) for job in taken["jobs"]]:
         with suppress(PermissionDenied):
-            await session.execute("/v1/queue/finish", {"releases": claims})
+            await session.execute(FINISH, {"releases": claims})

@@ -1,11 +1,11 @@
 """Claims jobs for a consumer of several queues.
 
 One take can name up to 100 queues, and then costs no more than a take for one. But the cluster
-refuses it as a whole if it runs 0.1.6, or if one of the queues is forbidden.
+refuses it as a whole if one of the queues is forbidden.
 
 So after a refusal, the consumer makes one take for each queue. Its first take after a minute tries
-the lists again. A refusal has claimed nothing, so switching is safe. An outage or a rejected login
-is no refusal, since it would fail any take.
+the lists again. A refusal has claimed nothing, so switching is safe. An outage, a rejected login or
+an unfinished upgrade is no refusal, since it is not the fault of one queue.
 """
 
 import math
@@ -17,7 +17,7 @@ from ._jobs import Job
 from ._queue_lists import QUEUES_MAX, QueueList
 from ._rotation import Rotation
 from ._tasks import log
-from ._wire import Unrouted, Unsupported
+from ._wire import Unrouted
 from .errors import Error, SessionLost, Unauthenticated, Unavailable
 
 RETRY_LISTS_AFTER = 60.0
@@ -69,10 +69,8 @@ class Takes:
         return await take(self._separately, count)
 
     def _fall_back_or_raise(self, error: Error) -> None:
-        if self._in_order and error.reason == "UPGRADE_UNFINISHED":
-            message = "a worker that serves queues in order needs 0.1.7; finish the upgrade"
-            raise Unsupported(message, error.reason) from error
         fails_any_take = isinstance(error, Unavailable | Unrouted | SessionLost | Unauthenticated)
+        fails_any_take |= error.reason == "UPGRADE_UNFINISHED"
         if fails_any_take or self._engine.is_closed or self._in_order:
             raise error
         self._together.close()

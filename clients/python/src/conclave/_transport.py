@@ -44,15 +44,14 @@ PROBE = {"name": "probe", "token": 1}
 SILENCE_MAX = 50.0
 # When to look for a silent member behind a load balancer, and when to assume that it is hung.
 MEMBER_MISSED, MEMBER_HUNG = 5.0, 15.0
-# How long to assume that the cluster still lacks a feature.
-LACKS_FOR = 60.0
 LARGE_BODY = 16 * 1024
 # Every response of a member, and every line of its streams, has one of these objects.
 ENVELOPE = ("header", "result", "error")
 RENEW = "/v1/session/renew"
-REPORTS = {"/v1/queue/complete", "/v1/queue/finish"}
+PUT, FINISH = "/v1/queue/put", "/v1/queue/finish"
 # These never queue behind ordinary calls. Reports have their own slots, so they delay no release.
-URGENT = REPORTS | {
+URGENT = {
+    FINISH,
     RENEW,
     "/v1/election/cancel",
     "/v1/election/resign",
@@ -92,7 +91,6 @@ class Transport:
         self._out_of_files_until = 0.0
         self._members: dict[str, float] = {}
         self._is_balanced = False
-        self._lacking: dict[str, float] = {}
         self._token = settings.token or None
         self._logins: dict[int, dict[asyncio.Task[None], float]] = {}
         self._login_waiters: dict[asyncio.Future[asyncio.Task[None]], int] = {}
@@ -141,13 +139,6 @@ class Transport:
         """Whether a rejection may only mean that a token file that has worked is replaced late."""
         has_worked = any(it.has_served for it in self._endpoints)
         return isinstance(error, Unauthenticated) and bool(self.settings.token_file) and has_worked
-
-    def lacks(self, feature: str) -> bool:
-        """Whether an old member has rejected this feature recently."""
-        return now() < self._lacking.get(feature, 0)
-
-    def note_lack(self, feature: str) -> None:
-        self._lacking[feature] = now() + LACKS_FOR
 
     async def call(
         self,
@@ -321,7 +312,7 @@ class Transport:
         return slots
 
     def _slots(self, path: str) -> asyncio.Semaphore:
-        if path in REPORTS:
+        if path == FINISH:
             return self._reports
         return self._releases if path in URGENT else self._ordinary
 

@@ -4,11 +4,9 @@ import base64
 import math
 import os
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Any, Protocol, overload
+from typing import Any, Protocol, Self, overload
 
 from . import errors
 from ._durations import check_unit
@@ -17,6 +15,8 @@ Json = dict[str, Any]
 Data = bytes | str
 Seconds = float | timedelta
 FileName = str | os.PathLike[str]
+
+SERVER_MIN = "0.1.7"
 
 SESSION_ENDS = {
     "SESSION_NOT_FOUND": "session_expired",
@@ -55,6 +55,7 @@ _TRANSIENT = {
     "TOO_MANY_WAITS",
     "UPGRADE_UNFINISHED",
 }
+_NO_FIELD = re.compile(r"invalid \w+: unrecognized field name ")
 # The etcd API has no reasons, but its messages are stable.
 _BY_ETCD_MESSAGE: dict[str, tuple[type[errors.Error], str]] = {
     "no leader": (errors.Unavailable, "NOT_LEADER"),
@@ -79,8 +80,13 @@ class Unrouted(Rejected):
     """A 404 that is not Conclave's: a proxy may have no route, as during a deployment."""
 
 
-class Unsupported(errors.Error):
-    """An `UPGRADE_UNFINISHED` that ends a worker, since it can claim nothing until the upgrade."""
+class TooOld(errors.Error):
+    """The server lacks a method or field. Unlike its own `UPGRADE_UNFINISHED`, it ends a loop."""
+
+    @classmethod
+    def because(cls, cause: str) -> Self:
+        message = f"this client needs Conclave {SERVER_MIN} or later; upgrade the servers ({cause})"
+        return cls(message, "UPGRADE_UNFINISHED")
 
 
 class Fence(Protocol):
@@ -176,33 +182,27 @@ def is_transient(error: BaseException) -> bool:
     """Whether the cause of this error usually ends by itself."""
     if isinstance(error, errors.Unavailable | errors.SessionLost):
         return True
-    if isinstance(error, Unsupported):
+    if isinstance(error, TooOld):
         return False
     return isinstance(error, errors.Error) and error.reason in _TRANSIENT
 
 
-def is_unknown_field(error: errors.Error, field: str = "") -> bool:
-    """Whether a member rejected a request because it is too old for a field."""
-    text = f"unrecognized field name '{field}"
-    return isinstance(error, errors.InvalidArgument) and text in str(error)
+def require(message: Json, field: str) -> Json:
+    """Returns a part of a response, or raises `TooOld` if it lacks the newest field that is read.
 
-
-@contextmanager
-def needing_upgrade(feature: str) -> Iterator[None]:
-    """Turns a member's rejection of a field or method that it lacks into `UPGRADE_UNFINISHED`."""
-    try:
-        yield
-    except errors.Error as error:
-        if is_unknown_field(error) or error.reason == "UNKNOWN_METHOD":
-            message = f"a member is too old for {feature}; finish the upgrade"
-            raise errors.Error(message, "UPGRADE_UNFINISHED", error.may_have_applied) from error
-        raise
+    It is for the calls whose requests have nothing that such a server would reject.
+    """
+    if field not in message:
+        raise TooOld.because(f"the response lacks the field {field!r}")
+    return message
 
 
 def decode_error(body: Json) -> errors.Error:
     message, reason = str(body.get("message", "")), body.get("reason", "")
     if known := _BY_ETCD_MESSAGE.get(message.removeprefix("etcdserver: ")):
         return known[0](message, known[1])
+    if reason == "UNKNOWN_METHOD" or (reason == "INVALID_ARGUMENT" and _NO_FIELD.match(message)):
+        return TooOld.because(message)
     code = body.get("code") or body.get("grpc_code") or 0
     kind = _BY_REASON.get(reason) or _BY_CODE.get(code, errors.Error)
     if kind is errors.InvalidArgument and re.match(r"\w+_ms(_max)?\b", message):

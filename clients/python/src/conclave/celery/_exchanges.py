@@ -2,7 +2,7 @@
 
 A listener is a queue that ends with its consumer, as those of remote control and events do. It is
 a watch on its exchange's key instead of a job queue. That key keeps the latest messages until the
-exchange is deleted. The pieces of a large message pass through the next key, which 0.1.3 ignores.
+exchange is deleted. The pieces of a large message pass through the next key.
 """
 
 import asyncio

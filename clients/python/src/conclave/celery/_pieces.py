@@ -5,7 +5,7 @@ import secrets
 from .._clock import now
 from .._wire import invalid
 
-# Just below the default limit of a request, so that 0.1.3 can read all that it could write.
+# Just below the default limit of a request.
 WHOLE_MAX = (1536 - 4) * 1024
 PIECE_BYTES = 512 * 1024
 VALUE_MAX = 32 * 1024 * 1024

@@ -13,6 +13,7 @@ from .._queue_lists import QueueList
 from .._requests import Request
 from .._takes import Takes
 from .._tasks import RETRY_PAUSE, log
+from .._transport import FINISH
 from .._wire import Json
 from ..errors import ClaimLost, Error, SessionLost
 
@@ -126,15 +127,15 @@ class Prefetch(Remote):
         self._has_room.set()
 
     async def _send_acks(self, claims: list[Json], request: Request) -> Json:
-        path, body = "/v1/queue/complete", {"acks": claims}
+        body = {"acks": claims}
         if session := self._engine.opened_session():
             # Without the session, each ack would come back as an event.
             with suppress(SessionLost):
-                return await session.execute(path, body, request)
+                return await session.execute(FINISH, body, request)
         # After an outage, the cluster keeps the claims of a session that the client has given up
         # for one more TTL, and an ack in that time avoids a second run.
         return await self._engine.transport.call(
-            path, body, retry_timeout=math.inf, request=request
+            FINISH, body, retry_timeout=math.inf, request=request
         )
 
     async def _ack(self, job: aio.Job) -> None:

@@ -55,7 +55,7 @@ def recording(task_id: str) -> Iterator[None]:
 
 def raise_unless_outcome(error: BaseException) -> None:
     """Celery also reports errors as a task's failure that came after the task had returned."""
-    # Older versions do so with the rejection from `_requeue`.
+    # Older versions of Celery do so with the rejection from `_requeue`.
     if isinstance(error, Reject) and error.requeue:
         raise error
     callee = error.__traceback__ and error.__traceback__.tb_next

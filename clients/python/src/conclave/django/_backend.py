@@ -23,7 +23,7 @@ from .._jobs import JobOptions, NewJob
 from .._serving import Workload
 from .._settings import resolve
 from .._task_format import KEEP_RESULT, check_size
-from .._wire import Json, decode, millis
+from .._wire import Json, decode, millis, require
 from ..errors import Error, InvalidArgument
 from . import _outbox_ids, _records
 from ._framework import BaseTaskBackend, Task, TaskResultDoesNotExist, TaskResultStatus, signals
@@ -160,7 +160,7 @@ class Backend(BaseTaskBackend):
             if error.reason not in ("NOT_FOUND", "PERMISSION_DENIED"):
                 raise
             return None
-        return jobs[0] if jobs else None
+        return require(jobs[0], "started_ms") if jobs else None
 
     def _decode(self, info: Json) -> Result:
         status, attempts = info["status"], info["attempts"]

@@ -31,7 +31,7 @@ class Context:
     snoozes: int = 0
     """How often the job was snoozed with a delay."""
     enqueued_at: datetime | None = None
-    """In UTC. None with members before 0.1.7."""
+    """In UTC."""
     _inline_progress: Progress = field(default_factory=Progress, repr=False, compare=False)
 
     @property
