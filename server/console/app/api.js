@@ -2,8 +2,6 @@
 
 const TOKEN = "conclave-token";
 const TIMEOUT_MS = 8000;
-/** gRPC's status code. */
-const UNIMPLEMENTED = 12;
 
 export class ApiError extends Error {
   /**
@@ -36,19 +34,6 @@ export class SignOnError extends ApiError {
  * @returns {Promise<ResponseOf<M>>}
  */
 export const call = (method, request) => post(`../v1/${method}`, request ?? {});
-
-/**
- * Like `call`, but `undefined` if the member is too old for the method, as during an upgrade behind a load balancer.
- * @template {Method} M
- * @param {M} method
- * @param {RequestOf<M>} request
- * @returns {Promise<ResponseOf<M> | undefined>}
- */
-export const callIfKnown = (method, request) =>
-  call(method, request).catch((error) => {
-    if (isUnknownMethod(error)) return undefined;
-    throw error;
-  });
 
 /**
  * Like `call`, for a method that waits in the member. It has no timeout, and ends with `signal`.
@@ -190,13 +175,6 @@ export const isLoggedIn = () => sessionStorage.getItem(TOKEN) !== null;
 
 /** Whether the member asks for a login. @type {(error: unknown) => boolean} */
 export const needsLogin = (error) => error instanceof ApiError && error.status === 401;
-
-/** Whether the member is too old for the method. @type {(error: unknown) => boolean} */
-export const isUnknownMethod = (error) => error instanceof ApiError && error.code === UNIMPLEMENTED;
-
-/** Whether the member is too old for a field of the request. @type {(error: unknown) => boolean} */
-export const isUnknownField = (error) =>
-  error instanceof ApiError && error.status === 400 && error.message.includes("unrecognized field name");
 
 /** A sentence about any error. @type {(error: unknown) => string} */
 export const messageOf = (error) => {

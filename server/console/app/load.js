@@ -1,12 +1,12 @@
 // The load of all members. The member that responds asks the others, so it does not matter which one does.
 
-import { callIfKnown } from "./api.js";
+import { call } from "./api.js";
 import { redraw } from "./poller.js";
 import { Samples } from "./samples.js";
 
 /** @typedef {Api<"MemberLoad">} Report */
 
-/** During an upgrade behind a load balancer, only some responses have reports. */
+/** For how long the last reports outlast calls that fail. */
 const KEPT_MS = 30_000;
 
 /** @type {Samples<Report[]>} */
@@ -16,13 +16,13 @@ export const loadSamples = new Samples();
 let latest;
 let isPending = false;
 
-/** Nothing waits for it, since it takes half a second while a member is old or hangs. */
+/** Nothing waits for it, since it takes half a second while a member hangs. */
 export async function sampleLoad() {
   if (isPending) return;
   isPending = true;
   const time = Date.now();
   // The member's own poll reports failures.
-  const all = (await callIfKnown("inspect/callers", {}).catch(() => undefined))?.members;
+  const all = (await call("inspect/callers", {}).catch(() => undefined))?.members;
   isPending = false;
   if (all) loadSamples.add(all, time);
   if (all || !latest || time - latest.time > KEPT_MS) latest = { all: all ?? [], time };

@@ -15,8 +15,7 @@ export async function loadMember() {
     hasFailed = true;
     throw error;
   }
-  // Members before 0.1.3 do not send their time.
-  if (latest.now_ms) clockOffset = Number(latest.now_ms) - Date.now();
+  clockOffset = Number(latest.now_ms) - Date.now();
   return latest;
 }
 
@@ -31,9 +30,6 @@ export const now = () => Date.now() + clockOffset;
 
 /** Whether the last poll succeeded. */
 export const isFresh = () => !hasFailed;
-
-/** Whether the cluster has reached this apply version. @type {(version: number) => boolean} */
-export const isSince = (version) => member().status.apply_version >= version;
 
 export const isLeaderless = () => member().status.header.leader_id === "0";
 

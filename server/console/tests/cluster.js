@@ -208,7 +208,7 @@ export class Cluster {
   }
 
   async putJob(queue, body, more) {
-    return (await this.call("v1/queue/submit", { jobs: [{ queue, body: base64(body), ...more }] })).numbers[0];
+    return (await this.call("v1/queue/put", { jobs: [{ queue, body: base64(body), ...more }] })).numbers[0];
   }
 
   async claim(queue, session_id) {

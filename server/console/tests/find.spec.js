@@ -81,11 +81,11 @@ test("a job that no longer matches is not cancelled", async ({ ui, cluster }) =>
 
 test("a job that has finished since the search keeps its result", async ({ ui, cluster }) => {
   const job = { queue: "mail", body: btoa("order"), result_kept_ms: "600000" };
-  await cluster.call("v1/queue/submit", { jobs: [job, job] });
+  await cluster.call("v1/queue/put", { jobs: [job, job] });
   await ui.open("find", { name: "mail" });
   await expect(ui.main.getByRole("status")).toHaveText("Searched all 2 jobs.");
   const [{ number, token }] = (await cluster.call("v1/queue/take", { queue: "mail" })).jobs;
-  await cluster.call("v1/queue/complete", { results: [{ claim: { number, token }, result: btoa("sent") }] });
+  await cluster.call("v1/queue/finish", { results: [{ claim: { number, token }, result: btoa("sent") }] });
   await ui.click("Cancel 2 jobs");
   await ui.submit();
   await expect(ui.dialog).toHaveCount(0);
@@ -164,22 +164,4 @@ test("a job that starts or stops matching just before the call is spared", async
   await ui.act("Cancel 2 jobs", "mail");
   await expect(ui.page.getByText("Cancelled 1 job. 1 had finished or changed meanwhile.")).toBeVisible();
   expect(await cluster.queue("mail")).toMatchObject({ ready: "1", dead: "1" });
-});
-
-test("a member that runs 0.1.3 finds dead jobs, and names the version for the rest", async ({ ui, cluster }) => {
-  await cluster.putJob("mail", "");
-  await cluster.failJobs("mail", () => ({ dead: true }));
-  // The member rejects what 0.1.3 does not know, in its own words.
-  ui.expectsFailedRequests = true;
-  await ui.page.route("**/queue/*_matching", (route) => route.continue({ url: `${route.request().url()}_unknown` }));
-  await ui.page.route("**/queue/find", (route, request) =>
-    route.continue({ postData: request.postData().replace(/"(group|batch|key)":/, '"$1_unknown":') }),
-  );
-  await ui.open("find", { name: "mail", dead: "on", group: "", batch: "", key: "" });
-  await ui.click("Cancel 1 job");
-  await ui.submit();
-  await expect(ui.dialog.getByRole("alert")).toContainText("needs a member that runs 0.1.5 or later");
-  await ui.page.keyboard.press("Escape");
-  await ui.enter({ Group: "ann" });
-  await expect(ui.main).toContainText("needs a member that runs 0.1.4 or later");
 });

@@ -100,26 +100,6 @@ test("after a restore, sessions, attempts and runs do not claim an outcome", asy
   }
 });
 
-test("a member before 0.1.4 names no gaps, and a restore still reads as unknown", async ({ ui, cluster }) => {
-  const { ann, running, lost, after } = await restoreBusy(cluster);
-  // The released servers are built only for the soak.
-  await ui.page.route("**/history/list", async (route) => {
-    const added = ["gaps", "has_more_grants", "unknown", "first_job", "last_job"];
-    const json = await (await route.fetch()).json();
-    const body = JSON.stringify(json, (field, value) => (added.includes(field) ? undefined : value));
-    await route.fulfill({ body, contentType: "application/json" });
-  });
-  await expectAnswer(ui, "lock", "leased", lost, "its holder is unknown");
-  await expectAnswer(ui, "lock", "deploy", after, "it was free");
-  await expectAnswer(ui, "lock", "deploy", lost, "its holder is unknown");
-  await expect(ui.row("ann", "Timeline")).not.toContainText(/revoked|\d s/);
-  await ui.open("session", { id: hex(ann) });
-  await expect(ui.main).toContainText("When this session ended is unknown");
-  await ui.open("job", { number: running });
-  await expect(ui.row("ann", "Attempts")).toContainText("1 unknown");
-  await ui.page.unrouteAll({ behavior: "ignoreErrors" });
-});
-
 test("a schedule shows the runs that an outage has cost", async ({ ui, cluster }) => {
   await cluster.call("v1/queue/schedule", { name: "often", every_ms: 1000, job: { queue: "reports" } });
   await expect.poll(async () => (await cluster.queue("reports"))?.ready).toBeTruthy();

@@ -6,7 +6,7 @@ const QUEUE = "hooks";
 const HOSTILE = "<img src=x onerror=alert(1)> & co";
 
 const putJobs = async (cluster, groups) =>
-  (await cluster.call("v1/queue/submit", { jobs: groups.map((group) => ({ queue: QUEUE, group })) })).numbers;
+  (await cluster.call("v1/queue/put", { jobs: groups.map((group) => ({ queue: QUEUE, group })) })).numbers;
 
 const configure = (cluster, group, changes) =>
   cluster.call("v1/queue/configure_group", { queue: QUEUE, group, ...changes });

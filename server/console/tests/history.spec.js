@@ -242,34 +242,3 @@ test("which client is hammering the cluster?", async ({ ui, cluster }) => {
   await ui.follow("importer");
   await expect(ui.main).toContainText(/User\s*ann\s*Address\s*127.0.0.1/);
 });
-
-test("pages work with a member that lacks the newer calls", async ({ ui, cluster }) => {
-  const session = await cluster.session("ann");
-  await cluster.lock("deploy", session);
-  const number = await cluster.putJob("mail", "body-1");
-  await cluster.call("v1/queue/schedule", { name: "nightly", cron: "0 3 1 1 *", job: { queue: "reports" } });
-  // The released servers are built only for the soak. A member rejects these paths as they do.
-  await ui.page.route(/history\/list|queue\/find|slots\/list|inspect\/callers/, (route) =>
-    route.continue({ url: `${route.request().url()}_unknown` }),
-  );
-  ui.expectsFailedRequests = true;
-  for (const [page, params, text] of [
-    ["overview", {}, "Members"],
-    ["history", {}, "No history yet"],
-    ["locks", {}, "deploy"],
-    ["lock", { name: "deploy" }, "Force release"],
-    ["election", { name: "shards/7" }, "no candidates"],
-    ["slots", {}, "0.1.4 or later"],
-    ["slot-map", { name: "shards" }, "0.1.4 or later"],
-    ["session", { id: BigInt(session).toString(16) }, "deploy"],
-    ["queue", { name: "mail" }, "body-1"],
-    ["job", { number }, "body-1"],
-    ["find", { name: "mail" }, "0.1.3 or later"],
-    ["schedules", {}, "nightly"],
-    ["schedule", { name: "nightly" }, "No history yet"],
-  ]) {
-    await ui.open(page, params);
-    await expect(ui.main).toContainText(text);
-    await expect(ui.main).not.toContainText(/No method|cannot be shown|Run now/);
-  }
-});

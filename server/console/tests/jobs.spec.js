@@ -126,7 +126,7 @@ test("finished jobs are listed in pages, the last first, and are searched", asyn
   await cluster.call("v1/queue/cancel", { numbers: [cancelled] });
   await ui.follow("Finished 1,101");
   await expect(column(ui, "Time").first()).toHaveText(/cancelled at .*\d:\d\d/);
-  await cluster.call("v1/queue/complete", { results: [{ claim: slow, result: base64(`{"id":${BIG}}`) }] });
+  await cluster.call("v1/queue/finish", { results: [{ claim: slow, result: base64(`{"id":${BIG}}`) }] });
   await expect(column(ui, "Task")).toHaveText([/first\s+text: "é+…\s*$/, "unwanted", ...Array(48).fill("filler")]);
   await expect(column(ui, "Time").first()).toHaveText(/took \d.*, at .*\d:\d\d/);
   await ui.audit();
@@ -148,30 +148,6 @@ test("finished jobs are listed in pages, the last first, and are searched", asyn
   await expect(ui.card("Body")).toContainText(/"text":"é+….*Only the first 100 B of 435 B/s);
   await ui.follow("acme");
   await expect(column(ui, "Job")).toHaveText([`${first} done`]);
-});
-
-test("what a member before 0.1.7 does not send is left out", async ({ ui, cluster }) => {
-  const newer = ["progress", "snoozes", "enqueued_ms", "started_ms", "finished_ms", "worker", "kept", "snoozed"];
-  await ui.page.route(/queue\/(show|list)$|inspect\/(jobs|member)$/, async (route) => {
-    const older = (field, value) => (newer.includes(field) ? undefined : field === "apply_version" ? 9 : value);
-    await route.fulfill({ json: JSON.parse(await (await route.fetch()).text(), older) });
-  });
-  const worker = await cluster.session("ann");
-  const number = await cluster.putJob("mail", task("send"));
-  await cluster.claim("mail", worker);
-  await cluster.putJob("mail", "", KEPT);
-  await cluster.call("v1/queue/finish", { acks: [await cluster.claim("mail")] });
-
-  await ui.open("queue", { name: "mail" });
-  await expect(column(ui, "Details")).toHaveText(BigInt(worker).toString(16));
-  await expect(column(ui, "Time")).toHaveText(/enqueued \d.* ago/);
-  await expect(ui.main).not.toContainText(/Finished|NaN|undefined/);
-  await ui.open("job", { number });
-  await expect(ui.main).toContainText(/Attempt\s*1 of 25.*Age\s*\d/s);
-  await expect(ui.main).not.toContainText(/Enqueued|Progress|NaN|undefined/);
-  await ui.open("queue", { name: "mail", state: "finished" });
-  await expect(ui.main).toContainText("once all members run 0.1.7");
-  await ui.page.unrouteAll({ behavior: "wait" });
 });
 
 test("a job that ran before the upgrade to 0.1.7 is not shown as waiting", async ({ ui, cluster }) => {

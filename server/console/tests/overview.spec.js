@@ -61,18 +61,17 @@ test.describe("with three members", () => {
     const { version } = await cluster.call("v1/cluster/status");
     for (const { name } of cluster.members) await expect(ui.row(name)).toContainText(version);
     await expect(ui.main).toContainText("Nothing needs attention");
+    const { apply_version } = await cluster.call("v1/cluster/status");
     await expect(ui.main).not.toContainText(/apply version|accepts/);
 
-    // The released servers are built only for the soak.
     await ui.page.route("**/v1/inspect/member", async (route) => {
       const json = await (await route.fetch()).json();
-      json.status.apply_version = 4;
-      const old = json.status.members.find((it) => it.name === "node2");
-      Object.assign(old, { version: "0.1.1", apply_version_max: 4 });
+      const upgraded = json.status.members.find((it) => it.name === "node2");
+      Object.assign(upgraded, { version: "9.0.0", apply_version_max: 99 });
       await route.fulfill({ json });
     });
-    await expect(ui.main).toContainText("An upgrade is unfinished: apply version 4 is in force");
-    await expect(ui.row("node2")).toContainText("0.1.1 (accepts 4)");
+    await expect(ui.main).toContainText(`An upgrade is unfinished: apply version ${apply_version} is in force`);
+    await expect(ui.row("node2")).toContainText("9.0.0 (accepts 99)");
     await ui.audit();
     await ui.page.unrouteAll({ behavior: "ignoreErrors" });
   });

@@ -36,7 +36,7 @@ test("jobs are listed by state, with their error and result, and are redriven", 
   })) {
     numbers[body] = await cluster.putJob("mail", `body-${body}`, { result_kept_ms: 600_000 });
     const claim = await cluster.claim("mail", worker);
-    if (report) await cluster.call("v1/queue/complete", report(claim));
+    if (report) await cluster.call("v1/queue/finish", report(claim));
   }
   await cluster.putJob("mail", "body-delayed", { delay_ms: 600_000 });
   await cluster.putJob("mail", "body-ready");
@@ -104,8 +104,8 @@ test("a job says which dead job, batch or earlier job it waits for", async ({ ui
   const credit = await put("ledger", "body-credit", { group: "ann", batch: "<b>day</b>" });
   await put("ledger", "body-debit", { group: "ann" });
   await put("reports", "body-report", { after: ["<b>day</b>"] });
-  await cluster.call("v1/queue/complete", { acks: [await cluster.claim("ledger")] });
-  await cluster.call("v1/queue/complete", { nacks: [{ claim: await cluster.claim("ledger"), dead: true }] });
+  await cluster.call("v1/queue/finish", { acks: [await cluster.claim("ledger")] });
+  await cluster.call("v1/queue/finish", { nacks: [{ claim: await cluster.claim("ledger"), dead: true }] });
 
   await ui.open("queues");
   await expect(ui.row("ledger")).toContainText(/halts on dead jobs, fair\s*halted/);
@@ -160,21 +160,10 @@ test("an unordered queue says what its jobs wait for, and a waiter how its batch
   await expect(ui.main).toContainText("Unless this job was put with --even-if-failed");
   await expect(ui.card("Awaited batches")).toHaveCount(0);
   await cluster.call("v1/queue/cancel", { numbers: numbers.slice(3, 6) });
-  await cluster.call("v1/queue/complete", { acks: [claim] });
-  await cluster.call("v1/queue/complete", { acks: [await cluster.claim("pages")] });
+  await cluster.call("v1/queue/finish", { acks: [claim] });
+  await cluster.call("v1/queue/finish", { acks: [await cluster.claim("pages")] });
   await expect(ui.row("book", "Awaited batches").getByRole("cell")).toHaveText([/book/, /2/, /1/, /3/]);
   await ui.audit();
-
-  // Members before 0.1.4 omit the field.
-  await ui.page.route("**/queue/show", async (route) => {
-    const json = await (await route.fetch()).json();
-    json.jobs[0].job.awaited = undefined;
-    await route.fulfill({ json });
-  });
-  await ui.open("job", { number: numbers[6] });
-  await expect(ui.main).toContainText(/State\s*ready/);
-  await expect(ui.card("Awaited batches")).toHaveCount(0);
-  await ui.page.unrouteAll({ behavior: "wait" });
 });
 
 test("a redrive says how many jobs it has skipped", async ({ ui, cluster }) => {
@@ -222,7 +211,7 @@ test("cancelling a job that has finished meanwhile says so, and keeps its result
   const number = await cluster.putJob("mail", "", { result_kept_ms: 600_000 });
   await ui.open("job", { number });
   await ui.click(`Cancel job ${number}`);
-  await cluster.call("v1/queue/complete", { acks: [await cluster.claim("mail")] });
+  await cluster.call("v1/queue/finish", { acks: [await cluster.claim("mail")] });
   await ui.submit();
   await expect(ui.dialog.getByRole("alert")).toContainText("already finished, so nothing was cancelled");
   expect(await cluster.call("v1/queue/wait", { number })).toMatchObject({ outcome: "DONE" });

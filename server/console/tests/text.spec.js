@@ -114,7 +114,7 @@ test("tasks, their arguments, progress and workers stay text", async ({ ui, clus
   };
   const task = JSON.stringify({ task: MARKUP, args: { [MARKUP]: LONGEST } });
   const done = await run(task, null, { group: NAME, key: NAME });
-  await cluster.call("v1/queue/complete", { results: [{ claim: done, result: base64(task) }] });
+  await cluster.call("v1/queue/finish", { results: [{ claim: done, result: base64(task) }] });
   const claims = [
     await run(task, NAME, { group: NAME }),
     await run(LONGEST, { done: 1e300, total: 1e301, [MARKUP]: NAME }, { headers: { task: LONGEST } }),

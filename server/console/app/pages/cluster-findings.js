@@ -76,7 +76,7 @@ const availability = () => {
 
 /** What a lack of space rejects. The NOSPACE alarm has its own finding, with buttons. @type {() => Finding[]} */
 const space = () => {
-  const { alarms, space_notices = [] } = member().status;
+  const { alarms, space_notices } = member().status;
   return space_notices
     .filter(({ limit }) => limit !== "quota" || !alarms.includes("NOSPACE"))
     .map(({ kind, summary, remedy }) => ({
@@ -112,8 +112,7 @@ const storage = () => {
 
 /** @type {() => Finding[]} */
 const issuers = () => {
-  // Members before 0.1.7 have none.
-  const { issuers = [], member_name } = member().status;
+  const { issuers, member_name } = member().status;
   return issuers
     .filter((issuer) => issuer.problem)
     .map((issuer) => {
@@ -154,8 +153,7 @@ const clocks = () => {
 
 /** @type {() => Finding[]} */
 export const timestampsAhead = () => {
-  // Members before 0.1.5 do not say.
-  const { timestamps_ahead_ms = "0" } = member().status;
+  const { timestamps_ahead_ms } = member().status;
   if (timestamps_ahead_ms === "0") return [];
   return [
     {

@@ -37,7 +37,7 @@ export const mode = (it) => {
   return badge("neutral", it.candidate ? "election" : "exclusive");
 };
 
-/** Members before 0.1.5 send no bench. @type {(it: Contender | Api<"SlotMember">) => boolean} */
+/** @type {(it: Contender | Api<"SlotMember">) => boolean} */
 export const isBenched = (it) => Number(it.benched_ms) > 0;
 
 /** @type {(it: Contender | Api<"SlotMember">) => View} */

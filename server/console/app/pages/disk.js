@@ -2,18 +2,14 @@
 
 import { html } from "../html.js";
 import { reportOf } from "../load.js";
-import { isSince, member } from "../member.js";
+import { member } from "../member.js";
 import { count, size } from "../text/format.js";
 import { link, muted, name } from "../widgets/basics.js";
 
 /** @typedef {Api<"QueueDiskStatus">} Disk */
 
-const BODIES_ON_DISK_SINCE = 7;
 /** As in the alert. The largest queues stop at 15/16. */
 const USED_WARNING = 0.75;
-
-/** @type {() => Disk | undefined} */
-const clusterDisk = () => (isSince(BODIES_ON_DISK_SINCE) ? member().status.queue_disk : undefined);
 
 /** @type {(other: Api<"Member">) => Disk | undefined} */
 const diskOf = ({ id }) => {
@@ -30,7 +26,7 @@ const knownDisks = () =>
 
 /** None while all bodies are in memory. @type {() => [string, View, View][]} */
 export const diskTiles = () => {
-  const { used_bytes = "0", limit_bytes = "0" } = clusterDisk() ?? {};
+  const { used_bytes, limit_bytes } = member().status.queue_disk;
   if (limit_bytes === "0") return used_bytes === "0" ? [] : [["Bodies on disk", size(used_bytes), "no new ones"]];
   const meter = html`<meter aria-label="Disk space for job bodies" value=${used_bytes} max=${limit_bytes}></meter>`;
   return [["Bodies on disk", size(used_bytes), [`of ${size(limit_bytes)}`, meter]]];
@@ -49,8 +45,8 @@ export const diskFindings = () => [...runningOut(), ...missingBodies()];
 
 /** Once jobs are rejected, the server's notices take over. @type {() => Finding[]} */
 const runningOut = () => {
-  const disk = clusterDisk();
-  if (!disk || disk.is_short) return [];
+  const disk = member().status.queue_disk;
+  if (disk.is_short) return [];
   const [used, limit] = [Number(disk.used_bytes), Number(disk.limit_bytes)];
   if (limit === 0 || used < USED_WARNING * limit) return [];
   const remedy = disk.limited_by_free_space ? freeSpace() : html`raise <code>--queue-disk-bytes</code> on all members`;

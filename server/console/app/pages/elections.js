@@ -54,7 +54,7 @@ const electionTable = (rows) =>
     ["Candidates", (it) => count(it.candidates_total), "number"],
   ]);
 
-/** `slots` are those that the election belongs to. @type {Page<{info?: Api<"ElectionInfo">, slots?: Api<"SlotsInfo">, timeline?: import("./timeline.js").Timeline}>} */
+/** `slots` are those that the election belongs to. @type {Page<{info?: Api<"ElectionInfo">, slots?: Api<"SlotsInfo">, timeline: import("./timeline.js").Timeline}>} */
 export const election = {
   section: "elections",
   title: (params) => params.name ?? "Election",

@@ -1,32 +1,22 @@
 // What all views of the history share: loading events, and showing them.
 
-import { callIfKnown } from "../api.js";
+import { call } from "../api.js";
 import { html } from "../html.js";
-import { isSince } from "../member.js";
 import { keyBase64, toBase64, utf8 } from "../text/bytes.js";
 import { count, dateTime, duration, parseId } from "../text/format.js";
 import { badge, link, muted, name, named, prose, sessionLink } from "../widgets/basics.js";
-import { empty, table } from "../widgets/layout.js";
-import { interval, isEndUnknown, isOutcomeUnknown, withGaps } from "./gaps.js";
+import { table } from "../widgets/layout.js";
+import { interval, isEndUnknown, isOutcomeUnknown } from "./gaps.js";
 
 /** @typedef {Api<"HistoryEvent">} Event */
 /** @typedef {Api<"ListHistoryResponse">} Events */
 /** @typedef {Omit<RequestOf<"history/list">, "name"> & {name?: string}} Filter The name is text. */
 
-const RECORDED_SINCE_VERSION = 6;
 const JOBS_LINKED = 3;
 
-/** `undefined` while the cluster keeps no history. @type {(filter: Filter) => Promise<Events | undefined>} */
-export const loadEvents = async ({ name: text = "", ...filter }) => {
-  if (!isSince(RECORDED_SINCE_VERSION)) return undefined;
-  const list = await callIfKnown("history/list", {
-    ...filter,
-    name: filter.subject === "KEYS" ? keyBase64(text) : toBase64(utf8(text)),
-  });
-  return list && withGaps(list);
-};
-
-export const noHistory = () => empty("No history yet", "It is recorded once all members run 0.1.3 or later.");
+/** @type {(filter: Filter) => Promise<Events>} */
+export const loadEvents = async ({ name: text = "", ...filter }) =>
+  call("history/list", { ...filter, name: filter.subject === "KEYS" ? keyBase64(text) : toBase64(utf8(text)) });
 
 /** A time, and how long before `nowMs` it was. @type {(unixMillis: string, nowMs: string) => View} */
 export const past = (unixMillis, nowMs) =>

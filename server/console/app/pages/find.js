@@ -10,7 +10,7 @@ import { button, link, name, named, prose } from "../widgets/basics.js";
 import { field } from "../widgets/dialog.js";
 import { checkbox, filters } from "../widgets/filters.js";
 import { card, empty, findings, header, panel } from "../widgets/layout.js";
-import { canFindFinished, JobSearch } from "./job-search.js";
+import { JobSearch } from "./job-search.js";
 import { jobTable } from "./job-table.js";
 import { matchButtons } from "./match-actions.js";
 
@@ -42,10 +42,8 @@ const requestOf = ({ name: queue, body = "", header = "", error, group, batch, k
   const [, label, value] = /^([^=]+)=(.*)$/s.exec(header) ?? [];
   if (header && !label) throw new Error("a header is written as NAME=VALUE");
   const headers = label ? { [label]: value } : {};
-  // Members before 0.1.4 reject these fields, even if they are empty.
-  const exact = { group: group || undefined, batch: batch || undefined, key: key || undefined };
-  const which = { dead_only: Boolean(dead), finished: finished ? true : undefined };
-  return { queue, body: toBase64(utf8(body)), headers, error, ...exact, ...which };
+  const which = { dead_only: Boolean(dead), finished: Boolean(finished) };
+  return { queue, body: toBase64(utf8(body)), headers, error, group, batch, key, ...which };
 };
 
 /** @type {(params: Params) => View} */
@@ -60,7 +58,7 @@ export const findForm = ({ name: queue, body, header, error, group, batch, key, 
     html`
       <div class="checks">
         ${checkbox("Only dead jobs", "dead", Boolean(dead))}
-        ${canFindFinished() && checkbox("Finished jobs", "finished", Boolean(finished))}
+        ${checkbox("Finished jobs", "finished", Boolean(finished))}
       </div>`,
   ]);
 

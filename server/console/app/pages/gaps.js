@@ -41,27 +41,3 @@ export const isEndUnknown = ({ subject, time_ms, unknown }) => subject !== "SCHE
 /** The same, or whether this run may have taken place although the restored cluster skipped it. @type {(event: Event) => boolean} */
 export const isOutcomeUnknown = (it) =>
   isEndUnknown(it) || (Boolean(it.unknown) && ["skipped", "missed"].includes(it.action));
-
-/**
- * Completes the response of a member before 0.1.4. It only says since when it is complete, which a restore
- * also sets, and it states what the restore did as fact.
- * @type {(list: Events) => Events}
- */
-export const withGaps = (list) => {
-  if (list.gaps) return list;
-  if (list.complete_since_ms === "0") return { ...list, gaps: [] };
-  const gap = { since_ms: "0", until_ms: list.complete_since_ms, cause: "dropped" };
-  return { ...list, gaps: [gap], events: list.events.map((it) => doubted(it, gap)) };
-};
-
-/** @type {(event: Event, gap: Gap) => Event} */
-const doubted = (it, gap) => {
-  const [sinceMs, timeMs, untilMs] = [it.since_ms, it.time_ms, gap.until_ms].map(Number);
-  const isRevoked = it.action === "revoked" && !it.user && !it.address && timeMs <= untilMs;
-  if (isRevoked || (it.attempt > 0 && it.detail === "its worker was lost" && timeMs === untilMs)) {
-    const unknown = { ...gap, until_ms: it.time_ms };
-    return { ...it, unknown, summary: "it may have ended long before a restore ended it" };
-  }
-  const lastsThrough = sinceMs > 0 && sinceMs < untilMs && (timeMs === 0 || timeMs > untilMs);
-  return lastsThrough ? { ...it, unknown: gap, summary: it.summary.replace(/^held for \S+/, "held") } : it;
-};

@@ -8,7 +8,7 @@ import { link, prose } from "../widgets/basics.js";
 import { choice, field } from "../widgets/dialog.js";
 import { checkbox, filters, timeField } from "../widgets/filters.js";
 import { empty, header, pager, panel } from "../widgets/layout.js";
-import { eventTable, loadEvents, moreGrants, noHistory } from "./events.js";
+import { eventTable, loadEvents, moreGrants } from "./events.js";
 import { gapNotes, gapsOf } from "./gaps.js";
 
 /** Each subject's name in URLs, its label, and its name in the API. */
@@ -68,7 +68,7 @@ export const history = {
   },
   view: ({ list, problem }, params) => [
     header({ title: "History", note: "What happened, and who did it. Routine work that is fast leaves no event." }),
-    list || problem ? panel(form(params)) : panel(noHistory()),
+    panel(form(params)),
     list && results(list, params),
     problem && panel(empty("This cannot be shown", prose(problem))),
   ],
@@ -110,7 +110,6 @@ const results = (list, params) => [
 const nothingFound = (params) => {
   const { subject = "any", calls } = params;
   const unrecorded = !calls && UNRECORDED[subject];
-  // Members before 0.1.4 list no current grants here.
   const held =
     ["any", "lock"].includes(subject) && html` See also ${link("locks", {}, "the locks that are held now")}.`;
   return Object.keys(params).length > 0

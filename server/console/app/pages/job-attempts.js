@@ -13,10 +13,9 @@ import { gapNotes, gapsOf, isEndUnknown } from "./gaps.js";
 
 const EVENTS_SHOWN = 100;
 
-/** @type {(job: string) => Promise<Events | undefined>} */
+/** @type {(job: string) => Promise<Events>} */
 export const loadAttempts = async (job) => {
   const list = await loadEvents({ job, limit: EVENTS_SHOWN });
-  if (!list) return undefined;
   const endMs = finishedMs(list);
   /** @type {(event: Event) => boolean} */
   const mayConcern = (it) => it.jobs.length > 0 || (it.count !== "0" && Number(it.time_ms) <= endMs);
@@ -37,9 +36,8 @@ const startedMs = ({ events, now_ms }, info) => {
   return first?.attempt === 1 || first?.action === "enqueued" ? Number(first.time_ms) : 0;
 };
 
-/** `info` is absent if the job is gone. @type {(list: Events | undefined, info?: Api<"JobInfo">) => View} */
+/** `info` is absent if the job is gone. @type {(list: Events, info?: Api<"JobInfo">) => View} */
 export const attemptsView = (list, info) => {
-  if (!list) return undefined;
   const gaps = gapsOf(list, startedMs(list, info), finishedMs(list));
   const rows = list.events.map((it) => eventRow(it, list.now_ms));
   if (info?.status === "CLAIMED") rows.unshift(runningRow(info, list.now_ms));
@@ -64,7 +62,7 @@ const attemptTable = (rows) => {
 };
 
 /** The history has an attempt only once it has ended. @type {(info: Api<"JobInfo">, nowMs: string) => Row} */
-const runningRow = ({ attempts, session_id, worker, started_ms = "0" }, nowMs) => ({
+const runningRow = ({ attempts, session_id, worker, started_ms }, nowMs) => ({
   id: "running",
   attempt: [`${count(attempts)} `, badge("good", "running")],
   worker: sessionLink(session_id, worker),

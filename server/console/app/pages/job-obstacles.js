@@ -72,11 +72,11 @@ const inGroup = ({ number, halted_by, behind, job }) => {
   return { tone: "info", title: html`Behind ${jobLink(behind)}`, detail };
 };
 
-/** Members of 0.1.5 send no limit. @type {(info: Api<"JobInfo">) => Finding | undefined} */
+/** @type {(info: Api<"JobInfo">) => Finding | undefined} */
 const suspicion = ({ suspect, suspect_limit }) => {
   if (!suspect) return undefined;
   const detail = "It has lost a worker, and may be what crashed it. Each further loss halves that number.";
-  return { tone: "info", title: `Suspect: at most ${count(suspect_limit || 1)} per worker`, detail };
+  return { tone: "info", title: `Suspect: at most ${count(suspect_limit)} per worker`, detail };
 };
 
 /** @type {(batch: string, progress?: Api<"ShowBatchResponse">) => Finding} */
@@ -85,9 +85,7 @@ const held = (batch, progress) => {
   if (!progress) return { tone: "info", title, detail: "Its progress needs permission to read the batch." };
   if (progress.finished)
     return { tone: "info", title, detail: "The batch has finished, and is releasing its waiters." };
-  const { total, done, cancelled, claimed, waiting, dead, first_dead } = progress;
-  // Members before 0.1.5 do not say.
-  const { stuck = "0", stuck_behind } = progress;
+  const { total, done, cancelled, claimed, waiting, dead, first_dead, stuck, stuck_behind } = progress;
   const hasDead = dead !== "0";
   // A job does not say whether it has `even_if_failed`. If so, it is released once only dead jobs remain.
   const isStuck = stuck !== "0" || (hasDead && claimed === "0" && waiting === "0");

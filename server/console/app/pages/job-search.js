@@ -1,32 +1,16 @@
 // A search of a queue's jobs. It runs in steps, independently of the page's polls.
 
-import { callIfKnown, isUnknownField } from "../api.js";
-import { isSince, now } from "../member.js";
+import { call } from "../api.js";
+import { now } from "../member.js";
 import { redraw } from "../poller.js";
 
 const JOBS_KEPT = 100;
 const PREVIEW_BYTES = 200;
-const FINISHED_SINCE_VERSION = 10;
-
-/** Whether the cluster can search finished jobs. */
-export const canFindFinished = () => isSince(FINISHED_SINCE_VERSION);
 
 /** @typedef {Pick<Api<"JobInfo">, "number" | "status" | "cancelled" | "halted_by">} Match */
 
 /** Keeps little, since a million jobs may match. @type {(job: Api<"JobInfo">) => Match} */
 const matchOf = ({ number, status, cancelled, halted_by }) => ({ number, status, cancelled, halted_by });
-
-/** One step of a search. @type {(request: RequestOf<"queue/find">) => Promise<Api<"FindJobsResponse">>} */
-export const findJobs = async (request) => {
-  if (request.finished && !canFindFinished())
-    throw new Error("finished jobs can be listed once all members run 0.1.7 or later, and the upgrade is finished");
-  const found = await callIfKnown("queue/find", request).catch((error) => {
-    if (!isUnknownField(error)) throw error;
-    throw new Error("searching by group, batch or key needs a member that runs 0.1.4 or later");
-  });
-  if (!found) throw new Error("searching needs a member that runs 0.1.3 or later");
-  return found;
-};
 
 export class JobSearch {
   /** @type {"running" | "stopped" | "finished"} */
@@ -87,7 +71,7 @@ export class JobSearch {
   #step() {
     // A limit of 0 would mean whole bodies.
     const body_bytes_max = this.jobs.length < JOBS_KEPT ? PREVIEW_BYTES : 1;
-    return findJobs({ ...this.request, ...this.#cursor, body_bytes_max });
+    return call("queue/find", { ...this.request, ...this.#cursor, body_bytes_max });
   }
 
   /** @param {Api<"FindJobsResponse">} found */

@@ -49,7 +49,7 @@ export const taskSummary = (info) => {
     ${args && html`<div class="one-line muted">${mono(name(args))}</div>`}`;
 };
 
-/** A finished job keeps no body before apply version 10, or without space. @type {(info: Api<"JobInfo">) => boolean} */
+/** A finished job has no body if it was kept before 0.1.7, or without space. @type {(info: Api<"JobInfo">) => boolean} */
 export const hasBody = (info) => info.job.body !== "" || isUnfinished(info);
 
 /** Whether only the beginning of the body was loaded, or kept. @type {(info: Api<"JobInfo">) => boolean} */

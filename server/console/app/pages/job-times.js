@@ -1,11 +1,11 @@
-// When a job was enqueued, started and finished. Members before 0.1.7 send only its age.
+// When a job was enqueued, started and finished.
 
 import { html } from "../html.js";
 import { dateTime, duration, exactDuration, shortTime } from "../text/format.js";
 import { isUnfinished } from "./queue-actions.js";
 
 /** In Unix milliseconds; 0: not yet, or unknown. @type {(info: Api<"JobInfo">) => {enqueued: number, started: number, finished: number}} */
-const timesOf = ({ enqueued_ms = "0", started_ms = "0", finished_ms = "0" }) => ({
+const timesOf = ({ enqueued_ms, started_ms, finished_ms }) => ({
   enqueued: Number(enqueued_ms),
   started: Number(started_ms),
   finished: Number(finished_ms),

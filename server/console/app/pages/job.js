@@ -8,7 +8,6 @@ import { remainderView, valueView } from "../widgets/value.js";
 import { attemptsView, isCertain, loadAttempts } from "./job-attempts.js";
 import { loadBatches, obstacles } from "./job-obstacles.js";
 import { progressCard } from "./job-progress.js";
-import { canFindFinished } from "./job-search.js";
 import { hasBody, isBodyCut, taskOf } from "./job-task.js";
 import { hasTimes, timeLine } from "./job-times.js";
 import { isUnfinished, jobButtons } from "./queue-actions.js";
@@ -34,11 +33,11 @@ export const jobState = ({ status }) => badge(STATES[status][0], STATES[status][
  */
 export const searchLink = (info, field) => {
   const { queue, [field]: value } = info.job;
-  const finished = !isUnfinished(info) && field !== "batch" && canFindFinished() ? "yes" : undefined;
+  const finished = !isUnfinished(info) && field !== "batch" ? "yes" : undefined;
   return value && link("find", { name: queue, [field]: value, finished }, name(value));
 };
 
-/** @type {Page<{info?: Api<"JobInfo">, attemptsMax: number, nowMs: number, batches: import("./job-obstacles.js").Batches, attempts?: import("./events.js").Events}>} */
+/** @type {Page<{info?: Api<"JobInfo">, attemptsMax: number, nowMs: number, batches: import("./job-obstacles.js").Batches, attempts: import("./events.js").Events}>} */
 export const job = {
   section: "queues",
   title: ({ number }) => `Job ${number ?? ""}`,
@@ -50,7 +49,7 @@ export const job = {
     return { info: jobs[0], attemptsMax, nowMs, batches, attempts };
   },
   view({ info, attemptsMax, nowMs, batches, attempts }, { number }) {
-    const events = attempts?.events ?? [];
+    const { events } = attempts;
     const queue = info?.job.queue ?? events.find((it) => it.subject === "QUEUE" && isCertain(it))?.name;
     const task = info && taskOf(info.job);
     return [
@@ -109,8 +108,8 @@ const summary = (info, attemptsMax) => {
   ]);
 };
 
-/** How the batches ended that have released the job. Members before 0.1.4 do not say. @type {(job: Api<"Job">) => View} */
-const awaitedView = ({ awaited = [] }) =>
+/** How the batches ended that have released the job. @type {(job: Api<"Job">) => View} */
+const awaitedView = ({ awaited }) =>
   awaited.length > 0 &&
   card(
     "Awaited batches",

@@ -57,7 +57,7 @@ const lockTable = (rows) =>
 /** @type {(info: Api<"LockInfo">) => View} */
 const minimumHold = ({ at_least_left_ms: left }) => left !== undefined && badge("info", `at least ${duration(left)}`);
 
-/** @type {Page<{info?: Api<"LockInfo">, deadlocks: Api<"Deadlock">[], timeline?: import("./timeline.js").Timeline}>} */
+/** @type {Page<{info?: Api<"LockInfo">, deadlocks: Api<"Deadlock">[], timeline: import("./timeline.js").Timeline}>} */
 export const lock = {
   section: "locks",
   title: (params) => params.name ?? "Lock",

@@ -1,12 +1,11 @@
 // What an operator can do with the matches of a search. The search may be old, so an action applies only to the jobs
 // that still match. However it ends, the search is repeated.
 
-import { ApiError, callStreaming, isUnknownMethod } from "../api.js";
+import { ApiError, call, callStreaming } from "../api.js";
 import { html } from "../html.js";
 import { count, counted } from "../text/format.js";
 import { button, name } from "../widgets/basics.js";
 import { ask } from "../widgets/dialog.js";
-import { findJobs } from "./job-search.js";
 import { haltGuard, haltsGroup, haltWarning, isUnfinished, requeued } from "./queue-actions.js";
 
 /** @import { JobSearch, Match } from "./job-search.js" */
@@ -104,7 +103,7 @@ const countHalts = async ({ search, numbers }, progress) => {
   const named = new Set(numbers);
   let [halts, examined, after] = [0, 0, search.after];
   while (after !== search.up_to) {
-    const step = await findJobs({ ...search, after, dead_only: true, body_bytes_max: 1 });
+    const step = await call("queue/find", { ...search, after, dead_only: true, body_bytes_max: 1 });
     halts += step.jobs.filter((it) => haltsGroup(it) && (named.size === 0 || named.has(it.number))).length;
     [examined, after] = [examined + Number(step.examined), step.after];
     progress(`Checked ${counted(examined, "dead job")}`);
@@ -125,7 +124,6 @@ async function* change(method, request) {
       yield step;
     }
   } catch (error) {
-    if (isUnknownMethod(error)) throw new Error("changing the matches needs a member that runs 0.1.5 or later");
     if (!isDone) throw error;
   }
   if (!isDone) throw new ApiError("the response was cut off", 0);

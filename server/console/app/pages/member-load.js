@@ -19,7 +19,7 @@ export const unreported = () => {
   const names = missing.map((it) => it.name || it.peer_urls[0]).sort();
   return (
     names.length > 0 &&
-    html`The figures leave out ${names.map((it, at) => [at > 0 && ", ", name(it)])}, which did not report. A member reports if it is reachable, and runs 0.1.4 or later.`
+    html`The figures leave out ${names.map((it, at) => [at > 0 && ", ", name(it)])}, which did not report.`
   );
 };
 

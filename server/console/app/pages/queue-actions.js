@@ -10,7 +10,7 @@ import { valueFields, valueOfFields } from "../widgets/value.js";
 
 /** @import { Match } from "./job-search.js" */
 
-/** Before apply version 7, cancelling a finished job deletes its result. @type {(job: Match) => boolean} */
+/** @type {(job: Match) => boolean} */
 export const isUnfinished = (job) => job.status !== "DONE" && !job.cancelled;
 
 /** @type {(job: Match) => boolean} */
@@ -114,7 +114,7 @@ export const redrive = ({ name: queue, dead }) =>
   });
 
 /** The member deletes the jobs before those that hold them back. @type {(queue: Api<"QueueInfo">) => void} */
-export const purge = ({ name: queue, halted_groups = "0" }) => {
+export const purge = ({ name: queue, halted_groups }) => {
   const checkHalts = haltGuard(Number(halted_groups));
   ask({
     title: html`Purge ${name(queue)}?`,

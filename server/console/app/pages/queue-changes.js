@@ -9,12 +9,11 @@ import { gapNotes, gapsOf } from "./gaps.js";
 
 const CHANGES_SHOWN = 10;
 
-/** @type {(queue: string) => Promise<Events | undefined>} */
+/** @type {(queue: string) => Promise<Events>} */
 export const loadChanges = (name) => loadEvents({ subject: "QUEUE", name, calls_only: true, limit: CHANGES_SHOWN });
 
-/** @type {(queue: string, changes?: Events) => View} */
+/** @type {(queue: string, changes: Events) => View} */
 export const changesView = (name, changes) =>
-  changes &&
   card(
     "Recent changes",
     [

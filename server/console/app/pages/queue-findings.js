@@ -54,24 +54,21 @@ const halts = (queue) => {
   return finding(queue, "halted", "danger", title, detail, showJobs(queue, "dead"));
 };
 
-/** Members before 0.1.7 do not count them. @type {(queue: Api<"QueueInfo">) => number} */
-const pausedGroups = ({ paused_groups = "0" }) => Number(paused_groups);
-
 /** @type {(queue: Api<"QueueInfo">, paused?: "yes") => View} */
 const showGroups = ({ name }, paused) =>
   html`<a class="button" href=${href("queue", { name, state: "groups", paused })}>Show groups</a>`;
 
 /** It is no warning, since among many tenants one is always paused. @type {(queue: Api<"QueueInfo">) => QueueFinding | undefined} */
 const pauses = (queue) => {
-  if (pausedGroups(queue) === 0) return undefined;
-  const title = `has ${counted(pausedGroups(queue), "paused group")}`;
+  if (queue.paused_groups === "0") return undefined;
+  const title = `has ${counted(queue.paused_groups, "paused group")}`;
   const detail = "A paused group starts no job until its pause ends or you resume it. Its jobs count as blocked.";
   return finding(queue, "groups paused", "info", title, detail, showGroups(queue, "yes"));
 };
 
 /** For a queue whose ready jobs all wait for a rate. @type {(queue: Api<"QueueInfo">, backlog: string) => QueueFinding} */
 const rates = (queue, backlog) => {
-  const { ready, rate_limited_groups = "0", policy } = queue;
+  const { ready, rate_limited_groups, policy } = queue;
   // Each group that waits for its rate has one job that counts as ready.
   if (Number(ready) > Number(rate_limited_groups)) {
     const title = `may start only ${counted(policy.rate_max, "job")} per ${duration(policy.rate_period_ms)}`;
@@ -129,7 +126,7 @@ const delivery = (queue) => {
   }
   // A held job counts as blocked unless it is delayed, so this is a lower bound.
   const inGroups = Number(queue.blocked) - Number(queue.held);
-  if (inGroups > 0 && queue.ready === "0" && queue.halted_groups === "0" && pausedGroups(queue) === 0) {
+  if (inGroups > 0 && queue.ready === "0" && queue.halted_groups === "0" && queue.paused_groups === "0") {
     const detail = queue.unordered
       ? "A group runs only a limited number of jobs at a time."
       : "A group's jobs run in order, so one that runs or awaits a retry holds up the rest.";

@@ -3,9 +3,8 @@
 // To find the 50 largest of 100,000 groups, the member reads them all. So the list is loaded when the tab opens, after
 // an action and on request, and not with the page's polls.
 
-import { callIfKnown, messageOf } from "../api.js";
+import { call, messageOf } from "../api.js";
 import { html } from "../html.js";
-import { isSince } from "../member.js";
 import { PAGE_SIZE } from "../paging.js";
 import { redraw } from "../poller.js";
 import { changed } from "../route.js";
@@ -17,11 +16,6 @@ import { empty, table } from "../widgets/layout.js";
 import { groupButton, pauseText, rateText } from "./group.js";
 
 /** @typedef {Api<"GroupInfo">} Group */
-
-const GROUPS_SINCE_VERSION = 10;
-
-/** Whether the cluster can list and pause groups. */
-export const hasGroupCalls = () => isSince(GROUPS_SINCE_VERSION);
 
 export class GroupList {
   /** @type {Api<"ListGroupsResponse"> | undefined} */
@@ -42,7 +36,7 @@ export class GroupList {
   /** Never rejects. */
   async load() {
     const round = ++this.#round;
-    const [outcome] = await Promise.allSettled([listGroups(this.request)]);
+    const [outcome] = await Promise.allSettled([call("queue/list_groups", this.request)]);
     if (round !== this.#round) return;
     this.found = outcome.status === "fulfilled" ? outcome.value : undefined;
     this.error = outcome.status === "rejected" ? outcome.reason : undefined;
@@ -50,13 +44,6 @@ export class GroupList {
     redraw();
   }
 }
-
-/** @type {(request: RequestOf<"queue/list_groups">) => Promise<Api<"ListGroupsResponse">>} */
-const listGroups = async (request) => {
-  const found = await callIfKnown("queue/list_groups", request);
-  if (!found) throw new Error("listing groups needs a member that runs 0.1.7 or later");
-  return found;
-};
 
 /** @type {(list: GroupList) => View} */
 export const groupsView = (list) => {

@@ -6,7 +6,6 @@
 
 import { call } from "../api.js";
 import { PAGE_SIZE } from "../paging.js";
-import { canFindFinished, findJobs } from "./job-search.js";
 import { isUnfinished } from "./queue-actions.js";
 
 /** Only a list of finished jobs has a `cursor`, where it continues. @typedef {Pick<Api<"ShowJobsResponse">, "jobs" | "more"> & {cursor?: string}} JobList */
@@ -30,9 +29,6 @@ export const STATES = /** @type {const} */ ([
 export const unfinishedCount = (queue) =>
   STATES.reduce((sum, [, , field]) => sum + Number(queue[field]), Number(queue.blocked));
 
-/** How many finished jobs can be listed. @type {(queue: Api<"QueueInfo">) => number} */
-export const finishedCount = (queue) => (canFindFinished() ? Number(queue.kept) : 0);
-
 /** @type {(queue: string, state: string, after?: string, limit?: number) => Promise<JobList>} */
 export const loadJobs = (queue, state, after, limit = PAGE_SIZE) => {
   const request = { queue, after, limit, body_bytes_max: PREVIEW_BYTES };
@@ -49,7 +45,8 @@ export const loadFinished = async (queue, cursor = "") => {
   const jobs = [];
   for (let step = 0; step < STEPS_MAX && jobs.length < PAGE_SIZE; step++) {
     const limit = PAGE_SIZE - jobs.length;
-    const found = await findJobs({ queue, finished: true, cursor, limit });
+    /** @type {Api<"FindJobsResponse">} */
+    const found = await call("queue/find", { queue, finished: true, cursor, limit });
     jobs.push(...found.jobs);
     cursor = found.cursor;
     if (cursor === "") break;

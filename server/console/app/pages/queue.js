@@ -14,8 +14,8 @@ import { jobTable } from "./job-table.js";
 import { pause, purge, putJob } from "./queue-actions.js";
 import { changesView, loadChanges } from "./queue-changes.js";
 import { queueFindings } from "./queue-findings.js";
-import { GroupList, groupsView, hasGroupCalls } from "./queue-groups.js";
-import { finishedCount, loadFinished, loadJobs, loadUnfinished, STATES, unfinishedCount } from "./queue-jobs.js";
+import { GroupList, groupsView } from "./queue-groups.js";
+import { loadFinished, loadJobs, loadUnfinished, STATES, unfinishedCount } from "./queue-jobs.js";
 import { follow, remember, samplesOf } from "./queue-samples.js";
 import { orderingText } from "./queues.js";
 
@@ -28,7 +28,7 @@ const OMISSIONS = {
   unfinished: "Some unfinished jobs are not listed here. Use the other tabs, or search for a group.",
 };
 
-/** @type {Page<{info?: Api<"QueueInfo">, state: string, list: JobList, groups?: GroupList, nowMs: number, batches: Batches, changes?: import("./events.js").Events}>} */
+/** @type {Page<{info?: Api<"QueueInfo">, state: string, list: JobList, groups?: GroupList, nowMs: number, batches: Batches, changes: import("./events.js").Events}>} */
 export const queue = {
   section: "queues",
   title: (params) => params.name ?? "Queue",
@@ -113,7 +113,7 @@ const tabs = (info, current) => {
   /** @type {(state: string, label: string, jobs?: number | string) => View} */
   const tab = (state, label, jobs) =>
     html`<a href=${href("queue", { name: info.name, state: state === "unfinished" ? undefined : state })} aria-current=${state === current ? "page" : nothing}>${label} ${jobs !== undefined && html`<span>${count(jobs)}</span>`}</a>`;
-  const finished = finishedCount(info);
+  const finished = Number(info.kept);
   // The list of all jobs has only those finished ones that keep their keys.
   const all = finished > 0 && info.done === "0" ? "Unfinished" : "All";
   return html`
@@ -122,7 +122,7 @@ const tabs = (info, current) => {
       ${tab("all", all, unfinishedCount(info) + Number(info.done))}
       ${STATES.map(([state, label, field]) => tab(state, label, info[field]))}
       ${(finished > 0 || current === "finished") && tab("finished", "Finished", finished)}
-      ${hasGroupCalls() && tab("groups", "Groups")}
+      ${tab("groups", "Groups")}
     </nav>`;
 };
 
@@ -151,8 +151,7 @@ const settings = (info) => {
     ["Results kept for", time(policy.result_kept_ms)],
     ["Concurrency limit", policy.concurrency_max > 0 && count(policy.concurrency_max)],
     ["Rate limit", policy.rate_max > 0 && rateText(policy)],
-    // Members before 0.1.7 do not send it.
-    ["Rate limit of each group", info.group_rate?.rate_max > 0 && rateText(info.group_rate)],
+    ["Rate limit of each group", info.group_rate.rate_max > 0 && rateText(info.group_rate)],
     ["Jobs die after waiting", time(settings.waiting_ms_max)],
     ["Ordering", orderingText(info)],
     ["Halted", halted_groups !== "0" && counted(halted_groups, "group")],

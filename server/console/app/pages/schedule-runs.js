@@ -9,7 +9,7 @@ import { gapsOf, isEndUnknown } from "./gaps.js";
 
 /** @import { Event, Events } from "./events.js" */
 /** @typedef {{start: Event, end?: Event}} Run */
-/** By the schedule's name, least recently loaded first. @typedef {Map<string, Events | undefined>} LastRuns */
+/** By the schedule's name, least recently loaded first. @typedef {Map<string, Events>} LastRuns */
 
 /** Each schedule costs a call, so a long list takes turns. */
 const RELOADED_PER_POLL = 10;

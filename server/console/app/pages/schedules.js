@@ -7,7 +7,7 @@ import { count, dateTime, duration } from "../text/format.js";
 import { badge, button, link, mono, muted, name, named } from "../widgets/basics.js";
 import { ask } from "../widgets/dialog.js";
 import { card, empty, emptyList, facts, header, pager, panel, search, table } from "../widgets/layout.js";
-import { eventTable, loadEvents, noHistory } from "./events.js";
+import { eventTable, loadEvents } from "./events.js";
 import { gapNotes, gapsOf } from "./gaps.js";
 import { isRun, lastRuns, loadLastRuns, runsOf, runTable } from "./schedule-runs.js";
 
@@ -58,10 +58,10 @@ const scheduleTable = (rows, runs) =>
     ["Queue", (it) => named("queue", it.schedule.job.queue), "short"],
     ["Last runs", (it) => lastRuns(runs.get(it.schedule.name)), "wide"],
     ["Next run", nextRun, "time"],
-    ["Actions", (it) => buttons(it, runs.get(it.schedule.name)), "buttons"],
+    ["Actions", buttons, "buttons"],
   ]);
 
-/** @type {Page<{info?: Api<"ScheduleInfo">, list?: Events}>} */
+/** @type {Page<{info?: Api<"ScheduleInfo">, list: Events}>} */
 export const schedule = {
   section: "schedules",
   title: (params) => params.name ?? "Schedule",
@@ -74,7 +74,7 @@ export const schedule = {
     return { info: rows.find((it) => it.schedule.name === id), list };
   },
   view: ({ info, list }, { name: id = "" }) => [
-    header({ title: name(id), trail: [link("schedules", {}, "Schedules")], actions: info && buttons(info, list) }),
+    header({ title: name(id), trail: [link("schedules", {}, "Schedules")], actions: info && buttons(info) }),
     panel(
       info
         ? facts([
@@ -84,7 +84,7 @@ export const schedule = {
           ])
         : empty("No such schedule", "It was deleted, or you may not read it."),
     ),
-    list ? pastOf(id, list) : panel(noHistory()),
+    pastOf(id, list),
   ],
 };
 
@@ -121,10 +121,10 @@ const nextRun = ({ next_ms }) =>
     ? muted("never")
     : html`${dateTime(next_ms)}<div class="muted">in ${duration(Math.max(1000, Number(next_ms) - now()))}</div>`;
 
-/** A cluster that keeps no history cannot run a schedule on demand either. @type {(info: Api<"ScheduleInfo">, list?: Events) => View} */
-const buttons = ({ schedule: { name: id, job } }, list) =>
+/** @type {(info: Api<"ScheduleInfo">) => View} */
+const buttons = ({ schedule: { name: id, job } }) =>
   mayWrite("schedule", id) && [
-    list && mayWrite("queue", job.queue) && button("Run now", () => runNow(id, job.queue), { about: id }),
+    mayWrite("queue", job.queue) && button("Run now", () => runNow(id, job.queue), { about: id }),
     button("Delete", () => remove(id), { kind: "risky", about: id }),
   ];
 

@@ -74,7 +74,7 @@ const sessionTable = (rows) =>
     ["Items", (it) => (it.keys === "0" ? muted("0") : count(it.keys)), "number"],
   ]);
 
-/** @type {Page<{found?: Api<"InspectSessionResponse">, list?: Events, slotsOf: SlotsOf}>} */
+/** @type {Page<{found?: Api<"InspectSessionResponse">, list: Events, slotsOf: SlotsOf}>} */
 export const session = {
   section: "sessions",
   title: ({ id }) => `Session ${id ?? ""}`,
@@ -89,20 +89,20 @@ export const session = {
   },
   view: ({ found, list, slotsOf }, { id = "" }) => [
     header({
-      title: name(found?.session.name || list?.events.find((it) => it.holder)?.holder.name || `Session ${id}`),
+      title: name(found?.session.name || list.events.find((it) => it.holder)?.holder.name || `Session ${id}`),
       trail: [link("sessions", {}, "Sessions")],
       actions: found && button("End session", () => end(found.session), { kind: "risky" }),
     }),
     found ? details(found, slotsOf) : panel(ending(list)),
-    list && pastOf(id, list, slotsOf, found?.session),
+    pastOf(id, list, slotsOf, found?.session),
   ],
 };
 
-/** A session that its program closes has no event of its own. @type {(list?: Events) => import("./events.js").Event | undefined} */
+/** A session that its program closes has no event of its own. @type {(list: Events) => import("./events.js").Event | undefined} */
 const endOf = (list) =>
-  list?.events.find((it) => it.subject === "SESSION") ?? list?.events.find((it) => it.action === "closed");
+  list.events.find((it) => it.subject === "SESSION") ?? list.events.find((it) => it.action === "closed");
 
-/** @type {(list?: Events) => View} */
+/** @type {(list: Events) => View} */
 const ending = (list) => {
   const last = endOf(list);
   if (!last)

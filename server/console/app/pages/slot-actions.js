@@ -3,7 +3,6 @@
 import { mayWrite } from "../access.js";
 import { call, callWaiting } from "../api.js";
 import { html } from "../html.js";
-import { isSince } from "../member.js";
 import { keyText } from "../text/bytes.js";
 import { clipped, counted } from "../text/format.js";
 import { waitWithProgress } from "../waiting.js";
@@ -15,18 +14,14 @@ import { deadlineField, runTransfer } from "./transfer.js";
 /** @import { Election } from "./transfer.js" */
 /** @typedef {Api<"SlotMember">} Member */
 
-const ACTIONS_SINCE_VERSION = 8;
 /** The choice that names no successor. It is not Base64, so it is no member's value. */
 const ANY = "*";
-
-/** @type {(id: string) => boolean} */
-const mayChange = (id) => isSince(ACTIONS_SINCE_VERSION) && mayWrite("lock", id);
 
 /** @type {(slot: Election, members: Member[]) => View} */
 export const moveButton = (slot, members) => {
   const { session_id, owner } = slot.candidates[0];
   const current = members.find((it) => it.session_id === session_id && it.owner === owner);
-  if (!current || members.length < 2 || !mayChange(slot.name)) return undefined;
+  if (!current || members.length < 2 || !mayWrite("lock", slot.name)) return undefined;
   return button("Move", () => move(slot, successorOptions(members, current)), { about: slot.name });
 };
 
@@ -62,7 +57,8 @@ export const memberButtons = (id, member) => [
 ];
 
 /** @type {(id: string, value: string) => View} */
-const drainButton = (id, value) => mayChange(id) && button("Drain", () => drain(id, value), { about: keyText(value) });
+const drainButton = (id, value) =>
+  mayWrite("lock", id) && button("Drain", () => drain(id, value), { about: keyText(value) });
 
 /** @type {(id: string, value: string) => void} */
 const drain = (id, value) =>
@@ -92,7 +88,7 @@ const drainStage = async (id, value) => {
 
 /** @type {(id: string, value: string) => View} */
 export const resumeButton = (id, value) =>
-  mayChange(id) && button("Resume", () => resume(id, value), { about: keyText(value) });
+  mayWrite("lock", id) && button("Resume", () => resume(id, value), { about: keyText(value) });
 
 /** @type {(id: string, value: string) => void} */
 const resume = (id, value) =>

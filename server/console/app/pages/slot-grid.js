@@ -38,7 +38,7 @@ const lettersOf = (mark) =>
 export const swatch = ({ mark }) => html`<span class="cell color-${mark % COLORS}">${lettersOf(mark)}</span>`;
 
 /** If a member is `selected`, only its slots stand out. @type {(slots: Api<"SlotsInfo">, members: Member[], selected?: Member) => View} */
-export const slotGrid = ({ name, count, blocked = [] }, members, selected) => {
+export const slotGrid = ({ name, count, blocked }, members, selected) => {
   /** @type {Look[]} */
   const looks = Array(count).fill({ letters: "", classes: "unowned", title: "no owner" });
   for (const { index } of blocked) looks[index] = { ...looks[index], title: "no owner, blocked" };

@@ -1,3 +1,4 @@
+import { call } from "../api.js";
 import { html } from "../html.js";
 import { loadNames } from "../paging.js";
 import { changed, href } from "../route.js";
@@ -9,7 +10,6 @@ import { preview } from "../widgets/value.js";
 import { bench, isBenched, party } from "./contenders.js";
 import { memberButtons, resumeButton } from "./slot-actions.js";
 import { marked, slotGrid, swatch } from "./slot-grid.js";
-import { listSlots } from "./slot-names.js";
 
 /** @import { Member } from "./slot-grid.js" */
 
@@ -19,32 +19,23 @@ const RANGES_SHOWN = 8;
 /** @type {(id: string) => string} */
 const example = (id) => `conclave slots ${quoted(id)} host-1 --count 16 -- sleep 60`;
 
-const noSlotsYet = () => empty("No slots yet", "They are available once all members run 0.1.4 or later.");
-
-/** @type {Page<{rows: Api<"SlotsInfo">[], next?: string, isKnown: boolean}>} */
+/** @type {Page<{rows: Api<"SlotsInfo">[], next?: string}>} */
 export const slots = {
   section: "slots",
   title: () => "Slots",
-  async load(params) {
-    let isKnown = true;
-    const page = await loadNames(
+  load: (params) =>
+    loadNames(
       params,
       (/** @type {Api<"SlotsInfo">} */ it) => it.name,
-      async (request) => {
-        const list = await listSlots(request);
-        isKnown = list !== undefined;
-        return list ? [list.slots, list.more] : [[], false];
-      },
-    );
-    return { ...page, isKnown };
-  },
-  view: ({ rows, next, isKnown }) => [
+      (request) => call("slots/list", request).then((it) => [it.slots, it.more]),
+    ),
+  view: ({ rows, next }) => [
     header({
       title: "Slots",
       note: "Fenced shards, spread evenly over the live instances of a service.",
       actions: search("Name prefix", "prefix"),
     }),
-    panel(isKnown ? slotsTable(rows) : noSlotsYet()),
+    panel(slotsTable(rows)),
     pager(next),
   ],
 };
@@ -65,17 +56,16 @@ const slotsTable = (rows) => {
 /** @type {(number: number) => View} */
 const unsettled = (number) => (number > 0 ? badge("warning", count(number)) : muted("0"));
 
-/** @type {Page<{info?: Api<"SlotsInfo">, members: Member[], isKnown: boolean}>} */
+/** @type {Page<{info?: Api<"SlotsInfo">, members: Member[]}>} */
 export const slotMap = {
   section: "slots",
   title: (params) => params.name ?? "Slots",
   async load(params, previous) {
     if (!params.name) throw new Error("the URL names no slots");
-    const list = await listSlots({ name: params.name });
-    const info = list?.slots.at(0);
-    return { info, members: marked(info?.members ?? [], previous?.members), isKnown: list !== undefined };
+    const info = (await call("slots/list", { name: params.name })).slots.at(0);
+    return { info, members: marked(info?.members ?? [], previous?.members) };
   },
-  view: ({ info, members, isKnown }, { name: id = "", member }) => [
+  view: ({ info, members }, { name: id = "", member }) => [
     header({
       title: name(id),
       trail: [link("slots", {}, "Slots")],
@@ -83,7 +73,7 @@ export const slotMap = {
     }),
     info
       ? ownership(info, members, member)
-      : panel(isKnown ? empty("These slots have no members", "To join for a minute:", example(id)) : noSlotsYet()),
+      : panel(empty("These slots have no members", "To join for a minute:", example(id))),
   ],
 };
 
@@ -113,8 +103,8 @@ const ownership = (info, members, selectedId) => {
   ];
 };
 
-/** Members before 0.1.5 send no such list. @type {(info: Api<"SlotsInfo">) => View} */
-const absentCard = ({ name: id, drained_absent: values = [] }) =>
+/** @type {(info: Api<"SlotsInfo">) => View} */
+const absentCard = ({ name: id, drained_absent: values }) =>
   values.length > 0 &&
   card("Drained and absent", [
     table(values, (it) => it, [
@@ -124,8 +114,8 @@ const absentCard = ({ name: id, drained_absent: values = [] }) =>
     html`<p class="caption">A member that joins with such a value gets no slots. The drain ends after a week without one.</p>`,
   ]);
 
-/** Members before 0.1.5 send no such list. @type {(info: Api<"SlotsInfo">) => View} */
-const blockedCard = ({ name: id, blocked = [] }) =>
+/** @type {(info: Api<"SlotsInfo">) => View} */
+const blockedCard = ({ name: id, blocked }) =>
   blocked.length > 0 &&
   card(
     "Blocked slots",

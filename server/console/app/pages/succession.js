@@ -50,13 +50,13 @@ export const successors = (election) => {
   ];
 };
 
-/** Lists omit long values, and members before 0.1.4 all. A lock's contender has none. @type {(it: Contender) => View} */
+/** Lists omit long values. A lock's contender has none. @type {(it: Contender) => View} */
 const candidateValue = (it) => {
   if (it.value !== undefined) return preview(it.value);
   return it.candidate ? muted("not listed") : mode(it);
 };
 
-/** Members before 0.1.4 send none. @type {(it: Contender) => View} */
+/** @type {(it: Contender) => View} */
 export const priority = (it) => (it.priority ? count(it.priority) : muted("0"));
 
 /** @type {(it: Contender) => View} */

@@ -17,16 +17,15 @@ const GRANTS_SHOWN = 20;
 /** Times are entered in whole seconds. */
 const SECOND_END_MS = 999;
 
-/** The grants that began until `params.at`, or else all. @type {(params: Params, previous?: Timeline) => Promise<Timeline | undefined>} */
+/** The grants that began until `params.at`, or else all. @type {(params: Params, previous?: Timeline) => Promise<Timeline>} */
 export const loadTimeline = async ({ name, at, after }, previous) => {
   const until_ms = at && String(parseTime(at) + SECOND_END_MS);
   const list = await loadEvents({ subject: "LOCK", name, until_ms, before: after, limit: GRANTS_SHOWN });
-  return list && { ...list, openedMs: previous?.openedMs ?? Number(list.now_ms) };
+  return { ...list, openedMs: previous?.openedMs ?? Number(list.now_ms) };
 };
 
-/** @type {(timeline: Timeline | undefined, params: Params) => View} */
+/** @type {(timeline: Timeline, params: Params) => View} */
 export const timelineView = (timeline, { at, after }) => {
-  if (!timeline) return undefined;
   const question = filters("Show", (entered) => changed({ ...entered, after: undefined }), [
     timeField("Who held it at", "at", at ?? new Date(timeline.openedMs).toISOString()),
   ]);

@@ -1,7 +1,7 @@
 // Safe points, and the pins and holds that keep them from advancing.
 
 import { mayWrite } from "../access.js";
-import { call, isUnknownMethod } from "../api.js";
+import { call } from "../api.js";
 import { html } from "../html.js";
 import { now } from "../member.js";
 import { loadNames } from "../paging.js";
@@ -23,7 +23,7 @@ export const timestamps = {
       params,
       (/** @type {Api<"SafePointInfo">} */ it) => it.name,
       (request) => call("safe_point/list", request).then((it) => [it.safe_points, it.more]),
-    ).catch(rejectTooOld),
+    ),
   view: ({ rows, next }) => [
     header({ title: "Timestamps", actions: search("Name prefix", "prefix") }),
     findings(timestampsAhead()),
@@ -44,7 +44,7 @@ export const timestamps = {
 export const safePoint = {
   section: "timestamps",
   title: (params) => params.name ?? "Safe point",
-  load: (params) => call("safe_point/show", { name: params.name }).catch(rejectTooOld),
+  load: (params) => call("safe_point/show", { name: params.name }),
   view: ({ info, pins, holds }) => [
     header({ title: name(info.name), trail: [link("timestamps", {}, "Timestamps")] }),
     findings(timestampsAhead()),
@@ -60,11 +60,6 @@ export const safePoint = {
     card("Pins", [pins.length > 0 ? pinTable(pins) : empty("No pins"), unlisted(info.pins, pins)]),
     card("Holds", [holds.length > 0 ? holdTable(info.name, holds) : empty("No holds"), unlisted(info.holds, holds)]),
   ],
-};
-
-/** @type {(error: unknown) => never} */
-const rejectTooOld = (error) => {
-  throw isUnknownMethod(error) ? new Error("safe points need a member that runs 0.1.5 or later") : error;
 };
 
 /** @type {(timestamp: string) => string} */

@@ -3,7 +3,6 @@
 import { mayWrite } from "../access.js";
 import { call, callWaiting } from "../api.js";
 import { html } from "../html.js";
-import { isSince } from "../member.js";
 import { duration } from "../text/format.js";
 import { waitWithProgress } from "../waiting.js";
 import { button, mono, name } from "../widgets/basics.js";
@@ -14,15 +13,13 @@ import { labelOf } from "./contenders.js";
 /** @import { Contender } from "./contenders.js" */
 /** @typedef {Api<"ElectionInfo">} Election */
 
-const TRANSFERS_SINCE_VERSION = 7;
 /** A larger election transfers only to its first waiter. */
 const CANDIDATES_MAX = 256;
 const WITHIN_S_DEFAULT = 30;
 const WITHIN_S_MAX = 86_400;
 
 /** @type {(election: Election) => boolean} */
-export const mayTransfer = (election) =>
-  Boolean(election.leader) && isSince(TRANSFERS_SINCE_VERSION) && mayWrite("lock", election.name);
+export const mayTransfer = (election) => Boolean(election.leader) && mayWrite("lock", election.name);
 
 /** A request names its successor by value, or else means the first waiter. @type {(election: Election, waiter: Contender) => boolean} */
 export const canBeChosen = (election, waiter) =>
