@@ -23,22 +23,17 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The interfaces are compared with the commits of releases.
+          # The gate needs its base commit, and builds the last release from the history.
           fetch-depth: 0
           persist-credentials: false
       - uses: ./.github/actions/set-up
-      # Which commits passed, and which parts did not.
-      - uses: actions/cache/restore@v5
-        with:
-          path: ~/.cache/conclave/gate
-          key: gate-${{ github.run_id }}-${{ github.run_attempt }}
-          restore-keys: gate-
-      - run: .ci/run
-      - uses: actions/cache/save@v5
-        if: always()
-        with:
-          path: ~/.cache/conclave/gate
-          key: gate-${{ github.run_id }}-${{ github.run_attempt }}
+      - name: Run the gate
+        env:
+          CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+        run: |
+          # The first push has no earlier commit, and a forced push may have removed it.
+          git cat-file -e "$CI_BASE^{commit}" || unset CI_BASE
+          .ci/run
 
   # What a developer does on a Mac. The scripts in .ci need Linux.
   macos:

@@ -12,20 +12,7 @@ permissions:
 
 jobs:
   check:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 240
-    container:
-      image: rust:1.95-bookworm
-      # Tests create namespaces and mounts, and leave orphans for an init process to reap.
-      options: --privileged --init
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          # The servers of releases are built from their commits.
-          fetch-depth: 0
-          persist-credentials: false
-      - uses: ./.github/actions/set-up
-      - run: .ci/run all
+    uses: ./.github/workflows/nightly.yml
 
   package:
     needs: check
@@ -38,7 +25,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # `cargo install --git` cannot fetch from a shallow clone.
+          # The last release is built from the history, and `cargo install --git` cannot fetch from a shallow clone.
           fetch-depth: 0
           persist-credentials: false
       - name: Check that the tag names the version
