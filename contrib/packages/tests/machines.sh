@@ -152,9 +152,9 @@ has_voters() {
     has_key
 }
 
-# Starts a, b and c as the manual says, and writes one key. $EDIT is a sed script for the commands.
+# Starts a, b and c as the manual says, and writes one key.
 start_three() {
-    on 'a b c' "$(first_cluster | sed "${EDIT:-}")"
+    on 'a b c' "$(first_cluster)"
     are_ready 'a b c'
     on f 'conclave kv put key value'
 }

@@ -149,14 +149,15 @@ test_a_cluster_moves_from_etcd() {
     has_voters 'a b c'
 }
 
-# The earlier release had no permanent user, and a settings file that anyone could read.
-test_an_earlier_release_is_upgraded_and_rolled_back() {
+test_the_last_release_is_upgraded_and_rolled_back() {
     scenario a b c f
     on f 'mkdir new old; cp /dist/conclave_*_$(dpkg --print-architecture).deb new; cp /earlier/*.deb old'
     install_package f
     on 'a b c' 'apt install -y ./old/*.deb'
     use_dedicated_disk c
-    EDIT=s/CONCLAVE_MEMBERS/CONCLAVE_INITIAL_CLUSTER/ start_three
+    start_three
+    # The package closes a settings file that anyone can read.
+    on 'a b c' 'chmod 644 /etc/default/conclave'
     follow upgrades Upgrades
     has_voters 'a b c'
     runs_as_the_permanent_user 'a b c'

@@ -146,13 +146,12 @@ test_a_member_with_a_read_only_backup_folder_serves() {
 }
 
 # As after a rollback of the program alone.
-test_the_program_of_0_1_6_runs_under_the_unit() {
+test_the_program_of_the_last_release_runs_under_the_unit() {
     scenario a
     install_package a
     on a 'install /earlier/conclave /usr/bin/conclave
         systemctl start conclave
-        until conclave kv put key value --endpoints localhost:2379; do sleep 0.3; done
-        journalctl -u conclave | grep "ignoring unknown settings: CONCLAVE_EXIT_TO_RETRY"'
+        until conclave kv put key value --endpoints localhost:2379; do sleep 0.3; done'
 }
 
 test_a_configuration_file_and_a_drop_in_apply() {
