@@ -22,7 +22,8 @@ jobs:
           persist-credentials: false
       - id: list
         shell: bash
-        run: .ci/run --list all | sed -n 's/^Parts: //p' | jq -Rr '"parts=\(split(" "))"' >>"$GITHUB_OUTPUT"
+        run: |
+          .ci/run --list all | sed -n 's/^Parts: //p' | jq -Rr '"parts=\(split(" "))"' >>"$GITHUB_OUTPUT"
 
   part:
     needs: plan
