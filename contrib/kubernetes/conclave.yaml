@@ -123,8 +123,6 @@ spec:
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --advertise-client-urls=http://$(POD_NAME).$(DOMAIN):2379
             - --initial-advertise-peer-urls=http://$(POD_NAME).$(DOMAIN):2380
-            # For images up to 0.1.4, which ignore CONCLAVE_MEMBERS. Never change it, even when scaling.
-            - --initial-cluster=conclave-0=http://conclave-0.$(DOMAIN):2380,conclave-1=http://conclave-1.$(DOMAIN):2380,conclave-2=http://conclave-2.$(DOMAIN):2380
           env:
             - name: POD_NAME
               valueFrom:

@@ -3,8 +3,7 @@
 image:
   # No image is published: push yours to a registry, and name it here.
   repository: conclave
-  # By default, the chart's appVersion. It may end in @sha256:DIGEST. The tag of an image up to 0.1.4
-  # must start with its version; see "Earlier images" in the manual.
+  # By default, the chart's appVersion. It may end in @sha256:DIGEST.
   tag: ""
   pullPolicy: IfNotPresent
   # Names of Secrets with the registry's credentials.
@@ -23,10 +22,7 @@ shrink:
 
 bootstrap:
   # Whether an empty cluster starts if all volumes are empty and there is no backup to restore.
-  # With an image up to 0.1.4, set it to false after the first start.
   enabled: true
-  # Only for images up to 0.1.4: `replicas` at the first start. Never change it afterwards.
-  members: 3
 
 # The most state that the cluster keeps in memory, in Mi or Gi. Job bodies on disk do not count.
 quota: 2Gi

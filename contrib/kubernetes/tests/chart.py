@@ -39,8 +39,7 @@ OPTIONS = {
     f"{RESTORE},restore.from=a-*.db": 'FROM: "/backups/a-*.db"',
     f"{AUTH},auth.users.a.secret=b,auth.users.a.secretKey=c,auth.users.gone=null": "key: c\n",
     f"{AUTH},auth.prune=true": "--prune",
-    # An image without issuers must start with these values, as after a rollback.
-    "auth.kubernetes.enabled=true,auth.kubernetes.audience=a,image.tag=0.1.6": "k8s,audience=a,",
+    "auth.kubernetes.enabled=true,auth.kubernetes.audience=a": "k8s,audience=a,",
     f"{ISSUER},auth.issuers[0].claim=d,auth.issuers[0].keys=https://e": "c,claim=d,keys=https://e",
     "shrink.force=true": "--force",
     "networkPolicy.enabled=true": "kind: NetworkPolicy",
@@ -56,8 +55,7 @@ OPTIONS = {
     "quota=128Mi": "memory: 768Mi",
     "quota=8Gi,connections=10000,storage.size=1.5T": "memory: 19200Mi",
     "quota=16Gi,bootstrap.enabled=false": "memory: 33280Mi",
-    "image.tag=0.1.3": "conclave:0.1.3",
-    f"{AUTH},image.tag=0.1.10": "conclave:0.1.10",
+    "image.tag=ours": "conclave:ours",
     f"{BACKUP},alerts.enabled=true,backup.schedule=@daily": "> 26 * 3600",
     f"{BACKUP},alerts.enabled=true,backup.schedule=@weekly,backup.alertAfterHours=170": "> 170 *",
     "resources.memory=64Gi,storage.className=fast": "memory: 64Gi",
@@ -81,12 +79,10 @@ MISTAKES = {
     "replicaCount=5": "replicaCount",
     "backup.kep=3": "kep",
     "backup.keep=-1": "keep",
-    f"{BACKUP},backup.keep=0,image.tag=0.1.5": "needs 0.1.6",
     "backup.schedule=hourly": "schedule",
     "quota=2GB": "quota",
     "spread.zones=yes": "zones",
     "networkPolicy.clients[0].podSelector.app=a": "app",
-    "image.tag=0.1.4,replicas=5": "set bootstrap.enabled=false. Never change bootstrap.members",
     "resources.memory=1Gi": "needs at least 4352Mi",
     "resources.cpuLimit=0.2": "at least the request of 250m",
     "resources.cpuLimit=two": "cpuLimit",
@@ -94,8 +90,6 @@ MISTAKES = {
     r"jobs.podLabels.app\.kubernetes\.io/name=conclave": "jobs.podLabels must not",
     "serviceAccount.annotations.role=a": "without serviceAccount.create",
     "storage.size=8.5G": "needs at least 8448Mi",
-    f"{AUTH},image.tag=0.1.3": "need 0.1.4",
-    f"{BACKUP},image.tag=v0.1.2-arm64": "need 0.1.4",
     f"{BACKUP},alerts.enabled=true,backup.schedule=0 3 * * 0": "set backup.alertAfterHours",
     "settings.snapshot-dir=/backups": "needs a volume",
     "tls.enabled=true": "tls.enabled needs",
@@ -106,9 +100,7 @@ MISTAKES = {
     "backup.url=s3://bucket/a.db": "must name a bucket or folder",
     "backup.secret=s3": "without backup.url",
     f"{BUCKET},restore.from=a.db": "need backup.claim",
-    f"{BUCKET},image.tag=0.1.4": "backup.url needs 0.1.5",
     f"{BACKUP},restore.from=/elsewhere/a.db": "from",
-    f"{BACKUP},restore.snapshot=a.db,image.tag=0.1.4": "needs bootstrap.enabled=false",
     "auth.users.a.secret=a": "without auth.enabled",
     f"{AUTH},auth.users.a.password=a": "password",
     f"{AUTH},auth.users.root.secret=a": "must not list root",
@@ -132,7 +124,6 @@ MISTAKES = {
     "relay.enabled=true": "needs relay.secret",
     f"{RELAY},{AUTH}": "relay.user must name",
     f"{RELAY},relay.user=a": "relay.user must name",
-    f"{RELAY},image.tag=0.1.5": "needs 0.1.6",
     "settings.members=a": "is not allowed",
     "settings.quota-backend-bytes=1": "set quota instead",
     f"{CERT_MANAGER},settings.client-cert-auth=true": "needs tls.requireClientCertificates",
@@ -179,10 +170,14 @@ def accept_each_option(_: Cluster) -> None:
     assert "log-format" not in run(*template("settings.log-format=null"))
 
 
+def expect_mistake(values: str, reason: str) -> None:
+    done = subprocess.run(template(values), capture_output=True, text=True, timeout=120)
+    assert done.returncode != 0 and reason in done.stderr, (values, done.stderr)
+
+
 def reject_mistakes(_: Cluster) -> None:
     for values, reason in MISTAKES.items():
-        done = subprocess.run(template(values), capture_output=True, text=True, timeout=120)
-        assert done.returncode != 0 and reason in done.stderr, (values, done.stderr)
+        expect_mistake(values, reason)
 
 
 def restore_only_the_first_member(cluster: Cluster) -> None:
@@ -207,17 +202,17 @@ def keep_the_released_volumes(_: Cluster) -> None:
     assert "storage: 30Gi" in run("helm", "install", "new", CHART, "--dry-run=server")
 
 
-def run_earlier_images(_: Cluster) -> None:
-    earlier = ["0.1.3", "0.1.4", "v0.1.4-arm64", f"0.1.4@sha256:{'0' * 64}"]
-    for tag in [*earlier, "", "0.1.5-rc1", "0.1.40", "latest"]:
-        rendered = run(*template(f"{RESTORE},{AUTH},image.tag={tag}"))
-        assert ("--if-empty" in rendered) == (tag not in earlier), tag
-        assert ("conclave-list" in rendered) == (tag != "0.1.3"), tag
-    earlier_chart = run(*template(f"{BACKUP},{AUTH},image.tag=0.1.4"))
-    assert not re.search(
-        "conclave-shrink|conclave-members|CREATE_ROOT|suspend: false", earlier_chart
-    )
-    assert "CronJob" not in run(*template("backup.claim=backups,image.tag=0.1.3"))
+def ignore_the_stored_number_of_founders(_: Cluster) -> None:
+    assert run(*template("bootstrap.members=5")) == run(*template(""))
+
+
+def reject_images_that_are_too_old(_: Cluster) -> None:
+    for tag in ["0.1.0", "0.1.6", "v0.1.4-arm64", f"0.1.6@sha256:{'0' * 64}"]:
+        expect_mistake(f"image.tag={tag}", f"is {tag}, but this chart needs an image of 0.1.7")
+    default = run(*template(f"{EVERYTHING},image.tag=ours"))
+    for tag in ["0.1.7", "v0.1.7-arm64", "0.1.40", "10.1.4", "latest"]:
+        rendered = run(*template(f"{EVERYTHING},image.tag={tag}"))
+        assert rendered == default.replace("conclave:ours", f"conclave:{tag}"), tag
 
 
 def meet_a_platforms_rules(cluster: Cluster) -> None:

@@ -7,6 +7,8 @@ from typing import Any
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 BINARY = os.environ["CONCLAVE_BINARY"]
+LAST_RELEASE = os.environ["LAST_RELEASE"]
+LAST_RELEASE_COMMIT = os.environ["LAST_RELEASE_COMMIT"]
 MANUAL = (REPOSITORY / "docs/operating/kubernetes.md").read_text()
 LOGINS = (REPOSITORY / "docs/operating/logins.md").read_text()
 NAMESPACE = "coordination"

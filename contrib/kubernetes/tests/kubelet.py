@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from common import CORE, REPOSITORY, SUBNET, Object, run
+from common import CORE, LAST_RELEASE, REPOSITORY, SUBNET, Object, run
 
 if TYPE_CHECKING:
     from cluster import Cluster
@@ -184,8 +184,8 @@ class Pod:
         run("mount", "--bind", "-o", "ro", self.cluster.image, self.root)
         run("mount", "--rbind", "/proc", self.root / "proc")
         run("mount", "--bind", "/dev/null", self.root / "dev/null")
-        if self.container["image"].endswith(":0.1.4"):
-            released = REPOSITORY / "target/released/conclave-0.1.4"
+        if self.container["image"].endswith(f":{LAST_RELEASE}"):
+            released = REPOSITORY / f"target/released/conclave-{LAST_RELEASE}"
             run("mount", "--bind", "-o", "ro", released, self.root / "usr/local/bin/conclave")
         for mount in self.container.get("volumeMounts", []):
             path = mount["mountPath"].lstrip("/")
@@ -224,9 +224,7 @@ class Pod:
         """Wraps a command so that it runs in the container."""
         context = self.spec["securityContext"]
         user = f"--userspec={context['runAsUser']}:{context['runAsGroup']}"
-        # That release would warn of the variable.
-        threads = {} if self.container["image"].endswith(":0.1.4") else IO_THREADS
-        variables = image_defaults()[1] | CHEAP_LOGINS | threads | self.variables
+        variables = image_defaults()[1] | CHEAP_LOGINS | IO_THREADS | self.variables
         return [
             *("nsenter", f"--net=/run/netns/{self.sandbox}", "env", "-i"),
             *(f"{name}={value}" for name, value in variables.items()),

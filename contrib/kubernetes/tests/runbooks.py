@@ -1,10 +1,11 @@
 """Runs the manual's other procedures as written, also on what earlier releases installed."""
 
+import json
 import re
 
 import argo
 from cluster import Cluster
-from common import CORE, NAMESPACE, REPOSITORY, run
+from common import CORE, LAST_RELEASE, LAST_RELEASE_COMMIT, NAMESPACE, REPOSITORY, run
 from extensions import issue_certificates
 from kubelet import volume
 from object_storage import write_variables
@@ -25,10 +26,11 @@ from operating import (
     prepare_section,
 )
 
-# Release 0.1.3, the last whose manifest was not rendered from the chart.
-RELEASED_MANIFEST = "d1041880:contrib/kubernetes/conclave.yaml"
-# Release 0.1.4, the first with a chart.
-RELEASED_CHART = "733f5fb9:contrib/helm/conclave"
+# What these two installed outlives every upgrade: immutable fields, stored values, and members that
+# were founded from --initial-cluster. They are those of 0.1.3 and 0.1.4.
+STATIC_MANIFEST = "d1041880:contrib/kubernetes/conclave.yaml"
+FIRST_CHART = "733f5fb9:contrib/helm/conclave"
+RELEASED_CHART = f"{LAST_RELEASE_COMMIT}:contrib/helm/conclave"
 BUDGET = f"/apis/policy/v1/namespaces/{NAMESPACE}/poddisruptionbudgets/conclave"
 
 
@@ -37,10 +39,10 @@ def evict(cluster: Cluster, name: str) -> int:
     return cluster.request("POST", f"{CORE}/pods/{name}/eviction", eviction)[0]
 
 
-def start_the_released_manifest_with_a_node_missing(cluster: Cluster) -> None:
+def start_the_static_manifest_with_a_node_missing(cluster: Cluster) -> None:
     run("kubectl", "cordon", *"cde")
-    released = run("git", "-C", REPOSITORY, "show", RELEASED_MANIFEST)
-    run("kubectl", "apply", "--filename=-", stdin=released)
+    manifest = run("git", "-C", REPOSITORY, "show", STATIC_MANIFEST)
+    run("kubectl", "apply", "--filename=-", stdin=manifest)
 
     def is_unschedulable() -> bool:
         return "didn't match pod anti-affinity rules" in str(cluster.items(f"{CORE}/pods"))
@@ -146,40 +148,70 @@ def create_claim(cluster: Cluster, name: str, mode: str) -> None:
     )
 
 
-def install_the_released_chart(cluster: Cluster) -> None:
-    archive = cluster.workspace / "released.tgz"
-    run("git", "-C", REPOSITORY, "archive", "--prefix=conclave/", "-o", archive, RELEASED_CHART)
+def pack_chart(cluster: Cluster, tree: str, file: str) -> str:
+    archive = cluster.workspace / file
+    run("git", "-C", REPOSITORY, "archive", "--prefix=conclave/", "-o", archive, tree)
+    return file
+
+
+def members_of_the_last_release(cluster: Cluster) -> int:
+    return sum(LAST_RELEASE in conclave(cluster, "--version", it) for it in cluster.members())
+
+
+def member_ids(cluster: Cluster) -> set[str]:
+    listed = json.loads(conclave(cluster, "member list --output json"))
+    return {it["member_id"] for it in listed["members"]}
+
+
+def found_a_cluster_with_the_first_chart(cluster: Cluster) -> None:
     create_claim(cluster, "conclave-backups", "ReadWriteOnce")
     write_variables(cluster)
     follow(cluster, "Install")
+    first = pack_chart(cluster, FIRST_CHART, "first.tgz")
+    chart = ("contrib/helm/conclave", f"{first} --set-string image.tag={LAST_RELEASE}")
     bucket = "url: s3://backups/production\n  secret: conclave-s3"
-    chart = ("contrib/helm/conclave", "released.tgz")
     default_size = ("storage:\n  size: 30Gi\n", "")
     claim, lenient = (bucket, "claim: conclave-backups"), ("restore:\n  strict: true\n", "")
     follow(cluster, "Install", 1, chart, default_size, claim, lenient)
     expect_clean_start(cluster)
-    assert "0.1.4" in conclave(cluster, "--version")
+    assert "CONCLAVE_MEMBERS" not in cluster.pods["conclave-0"].variables
     assert are_backups_suspended(cluster)
 
 
-def upgrade_the_released_chart(cluster: Cluster) -> None:
-    code, output = cluster.attempt(
-        f"{UPGRADE} --set image.tag=0.1.4,replicas=5,bootstrap.members=5"
-    )
-    assert code != 0 and "must stay 3" in output, output
+def upgrade_to_the_released_chart(cluster: Cluster) -> None:
+    """With --reuse-values, the release keeps the first chart's defaults, and gets no new ones."""
+    chart = pack_chart(cluster, RELEASED_CHART, "released.tgz")
+    cluster.execute(f"helm upgrade conclave {chart} --reuse-values")
+    cluster.execute(ROLLOUT)
+    expect_healthy(cluster)
+    assert members_of_the_last_release(cluster) == 3
+
+
+def upgrade_and_roll_back(cluster: Cluster) -> None:
     # Argo CD could do it too: no immutable field changes.
     rendered = cluster.execute("helm template conclave contrib/helm/conclave --values values.yaml")
     cluster.execute("kubectl apply --dry-run=server --filename=-", rendered)
-    # This flag leaves out the defaults of all new values.
+    members = member_ids(cluster)
+    follow(cluster, "Upgrade", 0, ("--reset-then-reuse-values", "--reuse-values"))
+    expect_healthy(cluster)
+    assert members_of_the_last_release(cluster) == 0
+    cluster.execute("helm rollback conclave")
+    cluster.execute(ROLLOUT)
+    expect_healthy(cluster)
+    assert members_of_the_last_release(cluster) == 3
+    assert member_ids(cluster) == members, "a member has been replaced"
+
+
+def upgrade_and_finish(cluster: Cluster) -> None:
     reuse = ("--reset-then-reuse-values", "--reuse-values --set serviceAccount.create=true")
     follow(cluster, "Upgrade", 0, reuse)
     expect_healthy(cluster)
-    assert "0.1.4" not in conclave(cluster, "--version")
     assert cluster.pods["conclave-0"].spec["serviceAccountName"] == "conclave"
     assert not are_backups_suspended(cluster)
     follow(cluster, "Upgrade", 1, ("=false", "=false,serviceAccount.create=false"))
     expect_healthy(cluster)
     expect_secure(cluster)
+    assert members_of_the_last_release(cluster) == 0
     assert cluster.pods["conclave-0"].spec["serviceAccountName"] == "default"
 
 

@@ -14,7 +14,7 @@ the 52 characters of a CronJob's name. A hash then keeps the shortened names apa
 {{- end }}
 
 {{/*
-Selects the members. Selectors are immutable, and the manifest of earlier releases has only this
+Selects the members. The selector of an installed StatefulSet is immutable, and has only this
 label. So its value, not a second label, tells the releases of a namespace apart.
 */}}
 {{- define "conclave.selector" -}}
@@ -51,25 +51,6 @@ labels:
 {{- toYaml $labels }}
 {{- end }}
 
-{{/*
-Takes the context and a version. Not empty if image.tag names an earlier version. A tag that names
-none, such as "latest", counts as the chart's version.
-*/}}
-{{- define "conclave.isImageBefore" -}}
-{{- $version := regexFind `^v?0\.[01]\.\d+` (first .).Values.image.tag }}
-{{- if and $version (semverCompare (print "<" (last .)) $version) }}true{{ end }}
-{{- end }}
-
-{{/* Not empty if the image has --members. Earlier ones have only the static bootstrap. */}}
-{{- define "conclave.managesMembers" -}}
-{{- if not (include "conclave.isImageBefore" (list . "0.1.5")) }}true{{ end }}
-{{- end }}
-
-{{/* Not empty while the pods of an earlier image may form a cluster. */}}
-{{- define "conclave.isInStaticBootstrap" -}}
-{{- if and .Values.bootstrap.enabled (not (include "conclave.managesMembers" .)) }}true{{ end }}
-{{- end }}
-
 {{/* The claim with restore.snapshot may attach to only one node, so the other members join later. */}}
 {{- define "conclave.replicas" -}}
 {{ ternary (int .Values.replicas) 1 (empty .Values.restore.snapshot) }}
@@ -86,16 +67,6 @@ none, such as "latest", counts as the chart's version.
 
 {{- define "conclave.domain" -}}
 {{ include "conclave.name" . }}-peers.{{ .Release.Namespace }}.svc
-{{- end }}
-
-{{/* The length of the installed bootstrap list. Empty without a StatefulSet, and in `helm template`. */}}
-{{- define "conclave.installedFounders" -}}
-{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "conclave.name" .) }}
-{{- range dig "spec" "template" "spec" "containers" list $installed }}
-{{- range .args }}
-{{- if hasPrefix "--initial-cluster=" . }}{{ len (splitList "," .) }}{{ end }}
-{{- end }}
-{{- end }}
 {{- end }}
 
 {{/* Empty for the namespace's default account. */}}
@@ -131,8 +102,8 @@ none, such as "latest", counts as the chart's version.
 {{- end }}
 
 {{/*
-Kubernetes rejects a change of the size, and the default of 0.1.4 was 20Gi. Looking up a list gives nothing only
-in `helm template`, which cannot tell a new release from one of those.
+Kubernetes rejects a change of the size, so installed volumes keep theirs. Looking up a list gives nothing only
+in `helm template`, which must always render the same size, since it cannot tell whether the volumes exist.
 */}}
 {{- define "conclave.storageSize" -}}
 {{- $size := ternary "20Gi" "30Gi" (empty (lookup "apps/v1" "StatefulSet" .Release.Namespace "")) }}

@@ -5,10 +5,7 @@
 {{ (.Values.auth.kubernetes).audience | default (print (include "conclave.name" .) "." .Release.Namespace) }}
 {{- end }}
 
-{{/*
-What a member needs for its issuers, as the lists env, volumeMounts and volumes. It sets a variable, since an
-image before 0.1.7 would not start with the flag.
-*/}}
+{{/* What a member needs for its issuers, as the lists env, volumeMounts and volumes. */}}
 {{- define "conclave.issuerAccess" -}}
 {{- $items := list }}
 {{- $volumes := list }}

@@ -29,7 +29,7 @@ rules:
     expr: max by (namespace, cronjob) (kube_cronjob_spec_suspend{{ $cronJob }}) == 1
     for: 1h
     annotations:
-      summary: "the backups of {{ $release }} are suspended, as by restore.snapshot, or by bootstrap.enabled with an image up to 0.1.4"
+      summary: "the backups of {{ $release }} are suspended, as by restore.snapshot"
 {{- end }}
 
 {{- if .Values.alerts.enabled }}

@@ -13,8 +13,8 @@ metadata:
 spec:
   schedule: {{ quote $backup.schedule }}
   timeZone: Etc/UTC
-  # Earlier images would let the backups of an empty cluster replace older ones. A restore needs the claim.
-  suspend: {{ or (include "conclave.isInStaticBootstrap" .) .Values.restore.snapshot | empty | not }}
+  # A restore needs the claim.
+  suspend: {{ not (empty .Values.restore.snapshot) }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
@@ -25,7 +25,7 @@ spec:
       template:
         {{- include "conclave.jobPod" (dict "root" . "args" $args "needs" (list $cluster $storage) "seconds" $seconds) | nindent 8 }}
 {{- end }}
-{{- if and (or $backup.url $backup.claim) (not (include "conclave.isImageBefore" (list . "0.1.4"))) }}
+{{- if or $backup.url $backup.claim }}
 ---
 # Never runs by itself. The image has no shell, so `kubectl create job --from` lists the backups.
 apiVersion: batch/v1

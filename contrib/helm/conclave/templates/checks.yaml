@@ -1,26 +1,9 @@
 {{- /* Rules that involve several values. values.schema.json checks each value alone. */}}
 {{- with .Values }}
 
-{{- if include "conclave.isInStaticBootstrap" $ }}
-{{- $founders := include "conclave.installedFounders" $ | int }}
-{{- if and $founders (ne $founders (int .bootstrap.members)) }}
-{{- fail (printf "bootstrap.members is %d, but must stay %d, as in the installed StatefulSet: pods with another list could form a second cluster. To scale, set bootstrap.enabled=false and change only replicas." (int .bootstrap.members) $founders) }}
-{{- end }}
-
-{{- /* In `helm template`, a running release looks like a new one, so the advice must be safe for both. */}}
-{{- if ne (int .replicas) (int .bootstrap.members) }}
-{{- fail (printf "replicas is %d, but the bootstrap is enabled for %d. To scale a running cluster, set bootstrap.enabled=false. Never change bootstrap.members of an installed release: new pods could form a second cluster. For the size of a first installation, see \"Earlier images\" in docs/operating/kubernetes.md." (int .replicas) (int .bootstrap.members)) }}
-{{- end }}
-
-{{- if .restore.snapshot }}
-{{- fail "with this image, restore.snapshot needs bootstrap.enabled=false, so that the other members join the restored one" }}
-{{- end }}
-{{- end }}
-
-{{- range $path, $value := dict "backup.url" .backup.url "restore.from" .restore.from "auth.file" .auth.file "auth.users" .auth.users "auth.roles" .auth.roles "auth.prune" .auth.prune }}
-{{- if and $value (not (include "conclave.managesMembers" $)) }}
-{{- fail (printf "image.tag is %s, but %s needs 0.1.5 or later. To keep this image, set %s=null." $.Values.image.tag $path $path) }}
-{{- end }}
+{{- /* A tag that names no version, such as "latest", counts as the chart's version. */}}
+{{- if regexMatch `^v?0\.1\.[0-6](\D|$)` .image.tag }}
+{{- fail (printf "image.tag is %s, but this chart needs an image of 0.1.7 or later. To upgrade a running cluster, set image.tag to an image of 0.1.7, and finish that upgrade before the next. To keep this image, use the chart of 0.1.7." .image.tag) }}
 {{- end }}
 
 {{- range $section, $request := dict "resources" .resources.cpu "jobs" "100m" }}
@@ -40,15 +23,6 @@
 {{- /* Later, storage.size cannot change, and the claims may have been expanded. */}}
 {{- if and $.Release.IsInstall .bootstrap.enabled (include "conclave.storageShortage" $) }}
 {{- fail (print (include "conclave.storageShortage" $) " Raise storage.size, or lower quota. If the cluster runs already, expand its claims and set bootstrap.enabled=false instead.") }}
-{{- end }}
-
-{{- if and .backup.enabled (not (int .backup.keep)) (include "conclave.isImageBefore" (list $ "0.1.6")) }}
-{{- fail (printf "image.tag is %s, but backup.keep=0 needs 0.1.6 or later. To keep this image, set backup.keep=1000000." .image.tag) }}
-{{- end }}
-
-{{- /* Neither job runs during a restore. */}}
-{{- if and (or .auth.enabled .backup.enabled) (not .restore.snapshot) (include "conclave.isImageBefore" (list $ "0.1.4")) }}
-{{- fail (printf "image.tag is %s, but the jobs for auth.enabled and backup.enabled need 0.1.4 or later. To keep this image, set auth.enabled=false,auth.secret=,backup.enabled=false." .image.tag) }}
 {{- end }}
 
 {{- if and (.serviceAccount).annotations (not .serviceAccount.create) }}

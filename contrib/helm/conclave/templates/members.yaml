@@ -1,4 +1,3 @@
-{{- if include "conclave.managesMembers" . }}
 # Not in the pods' template, so that scaling restarts no member. A container reads it at each start.
 apiVersion: v1
 kind: ConfigMap
@@ -12,4 +11,3 @@ data:
   CONCLAVE_RESTORE_STRICT: "true"
   {{- end }}
   {{- end }}
-{{- end }}

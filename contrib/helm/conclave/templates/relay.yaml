@@ -1,8 +1,5 @@
 {{- if (.Values.relay).enabled }}
 {{- $relay := .Values.relay }}
-{{- if include "conclave.isImageBefore" (list . "0.1.6") }}
-{{- fail "relay.enabled needs 0.1.6 or later" }}
-{{- end }}
 {{- $users := (include "conclave.accounts" . | fromJson).users | default dict }}
 {{- $user := get $users ($relay.user | default "") | default dict }}
 {{- if and (or .Values.auth.enabled $relay.user) (not $user.secret) }}

@@ -13,7 +13,7 @@ helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end }}
 
 {{- $mostMembers := 7 }}
-{{- if and (include "conclave.managesMembers" .) (lt (int .Values.replicas) $mostMembers) (not .Values.restore.snapshot) }}
+{{- if and (lt (int .Values.replicas) $mostMembers) (not .Values.restore.snapshot) }}
 {{- $name := include "conclave.name" . }}
 {{- $args := list "member" "remove" "--if-present" }}
 {{- if (.Values.shrink).force }}

@@ -4,7 +4,6 @@
 {{- $peerUrl := print $scheme "://$(POD_NAME).$(DOMAIN):2380" }}
 {{- $tls := .Values.tls }}
 {{- $restore := .Values.restore }}
-{{- $managesMembers := include "conclave.managesMembers" . }}
 {{- $backups := include "conclave.backupAccess" (list . (include "conclave.restoreFrom" .)) | fromYaml }}
 {{- $snapshot := include "conclave.backupAccess" (list . $restore.snapshot) | fromYaml }}
 {{- $issuers := include "conclave.issuerAccess" . | fromYaml }}
@@ -109,10 +108,8 @@ spec:
             - --name=$(POD_NAME)
             # Fails in any other pod, which would otherwise become a cluster of its own.
             - --initial-cluster={{ include "conclave.memberList" (list . 1 "$(DOMAIN)") }}
-            {{- if $managesMembers }}
             # Init containers run again whenever the pod does.
             - --if-empty
-            {{- end }}
             {{- if $restore.largeRevisions }}
             - --large-revisions
             {{- end }}
@@ -139,8 +136,6 @@ spec:
             - --listen-metrics-urls=http://{{ $any }}:2381
             - --advertise-client-urls={{ $scheme }}://$(POD_NAME).$(DOMAIN):2379
             - --initial-advertise-peer-urls={{ $peerUrl }}
-            # For images up to 0.1.4, which ignore CONCLAVE_MEMBERS. Never change it, even when scaling.
-            - --initial-cluster={{ include "conclave.memberList" (list . .Values.bootstrap.members "$(DOMAIN)") }}
             {{- /* At the default, a quota in the ConfigMap of a cluster from the manifest still applies. */}}
             {{- if ne (include "conclave.mebibytes" .Values.quota) "2048" }}
             - --quota-backend-bytes={{ mul (include "conclave.mebibytes" .Values.quota) 1048576 }}
@@ -176,7 +171,7 @@ spec:
               value: "[::1]:2379"
             {{- end }}
             {{- with include "conclave.credentials" . }}{{ trim . | nindent 12 }}{{ end }}
-            {{- if and $managesMembers .Values.auth.enabled }}
+            {{- if .Values.auth.enabled }}
             - name: CONCLAVE_CREATE_ROOT
               value: "true"
             {{- end }}
@@ -188,9 +183,7 @@ spec:
             - configMapRef:
                 name: {{ quote $name }}
                 optional: true
-            {{- if $managesMembers }}
             - configMapRef: {name: {{ $name }}-members}
-            {{- end }}
             {{- with $backups.envFrom }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - name: client
