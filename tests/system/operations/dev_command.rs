@@ -1,6 +1,6 @@
 //! Tests `conclave dev`, which runs a cluster for the lifetime of a command.
 
-use std::{env, fs, net::TcpListener, path::Path};
+use std::{collections::BTreeSet, env, fs, net::TcpListener, path::Path};
 
 use conclave_harness::{Directory, Ended, Process, conclave};
 use conclave_testkit::{TIMEOUT, eventually, free_ports, is_free, running};
@@ -8,17 +8,30 @@ use rustix::process::Signal;
 
 use crate::support::disks::on_small_disk;
 
-/// Returns a base port for three servers. The derived ports are free and not given to other tests.
+/// From here on, any outgoing connection can take a port.
+const FIRST_EPHEMERAL: u16 = 32_768;
+
+/// Returns a value for `--port`. It and the next port are given to no other test, and it is so high
+/// that `dev` searches for all further ports itself, above those that other tests get.
 fn port() -> u16 {
     loop {
         let ports = free_ports(2);
-        let port = ports[0];
-        let above = [port + 20_000, port + 30_000];
-        let are_free = above.iter().all(|port| is_free(*port) && is_free(port + 1));
-        if ports[1] == port + 1 && are_free {
-            return port;
+        if ports[1] == ports[0] + 1 && ports[0] + 20_000 >= FIRST_EPHEMERAL {
+            return ports[0];
         }
     }
+}
+
+/// The ports in a list of addresses.
+fn ports_in(text: &str) -> Vec<u16> {
+    let addresses = text.split("127.0.0.1:").skip(1);
+    let port = |it: &str| {
+        it.split(|it: char| !it.is_ascii_digit())
+            .next()?
+            .parse()
+            .ok()
+    };
+    addresses.filter_map(port).collect()
 }
 
 /// Starts `conclave dev` with its own temporary directory.
@@ -51,18 +64,38 @@ async fn dev_ends_with_its_command_and_leaves_no_servers_or_files() {
     let line = ["--port", &text, "--", "sh", "-c", script];
     let ended = dev(&directory, &line).ended().await;
     assert_eq!(ended.code, 7, "{ended:?}");
-    let endpoints = format!(
-        "127.0.0.1:{port},127.0.0.1:{},127.0.0.1:{}",
-        port + 20_000,
-        port + 30_000
-    );
     let lines: Vec<&str> = ended.stdout.lines().collect();
-    assert_eq!(lines[0], format!("ready endpoints={endpoints}"));
-    assert_eq!(lines[1], endpoints);
+    assert_eq!(lines[0], format!("ready endpoints={}", lines[1]));
+    let ports = ports_in(lines[1]);
+    assert_eq!((ports.len(), ports[0]), (3, port), "{ended:?}");
     assert!(lines[2].starts_with("token "), "{ended:?}");
     assert!(servers(&directory).is_empty());
     assert!(is_empty(&directory.path().join("temporary")));
     assert!(is_free(port));
+}
+
+#[tokio::test]
+async fn two_clusters_run_side_by_side_on_ports_that_no_outgoing_connection_can_take() {
+    let (mut ports, mut clusters) = (BTreeSet::new(), Vec::new());
+    for _ in 0..2 {
+        let directory = Directory::new("dev-side-by-side");
+        let list = directory.path().join("members");
+        let script = format!(
+            "conclave member list >'{}' && echo listed && exec sleep 600",
+            list.display()
+        );
+        let line = ["--port", &port().to_string(), "--", "sh", "-c", &script];
+        let process = dev(&directory, &line);
+        process.printed("listed").await;
+        ports.extend(ports_in(&fs::read_to_string(list).unwrap()));
+        clusters.push((process, directory));
+    }
+    assert_eq!(ports.len(), 12, "{ports:?}");
+    assert!(ports.iter().all(|it| *it < FIRST_EPHEMERAL), "{ports:?}");
+    for (process, _directory) in clusters {
+        process.signal(Signal::TERM);
+        assert_eq!(process.ended().await.code, 143);
+    }
 }
 
 /// Simulates `. /etc/default/etcd` on a machine that runs a member of another cluster.
@@ -122,17 +155,15 @@ async fn no_server_survives_when_dev_is_killed() {
 async fn dev_names_a_port_in_use() {
     let directory = Directory::new("dev-port");
     let port = port();
-    let _taken = TcpListener::bind(("127.0.0.1", port + 20_001)).unwrap();
+    let _taken = TcpListener::bind(("127.0.0.1", port + 1)).unwrap();
     let ended = dev(&directory, &["--port", &port.to_string()])
         .ended()
         .await;
     assert_eq!(ended.code, 1);
-    let taken = (port + 20_001).to_string();
+    let taken = (port + 1).to_string();
     assert!(ended.error_message().contains(&taken), "{ended:?}");
     assert_eq!(ended.stdout, "");
     assert!(is_empty(&directory.path().join("temporary")));
-    let ended = dev(&directory, &["--port", "65000"]).ended().await;
-    assert_eq!(ended.code, 64, "{ended:?}");
 }
 
 #[tokio::test]
@@ -153,6 +184,26 @@ async fn dev_keeps_its_data_if_a_data_directory_is_given() {
     let second = token(dev(&directory, &line).ended().await);
     assert!(second > first, "{second} after {first}");
     assert!(!is_empty(&data));
+}
+
+#[tokio::test]
+async fn members_with_data_find_each_other_although_the_port_has_changed() {
+    let directory = Directory::new("dev-moved");
+    let data = directory.path().join("data").display().to_string();
+    let run = async |port: u16, command: &[&str]| {
+        let line = ["--port", &port.to_string(), "--data-dir", &data, "--"];
+        dev(&directory, &[&line, command].concat()).ended().await
+    };
+    let (first, second) = (port(), port());
+    let ended = run(first, &["conclave", "kv", "put", "a", "kept"]).await;
+    assert_eq!(ended.code, 0, "{ended:?}");
+    let ended = run(second, &["conclave", "kv", "get", "a"]).await;
+    assert!(ended.stdout.contains("kept"), "{ended:?}");
+
+    let _taken = TcpListener::bind(("127.0.0.1", first + 1)).unwrap();
+    let ended = run(second, &["true"]).await;
+    assert_eq!(ended.code, 1, "{ended:?}");
+    assert!(ended.error_message().contains("--data-dir"), "{ended:?}");
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! servers exit with this process, however it terminates.
 
 mod demo;
+mod ports;
 
 use clap::Args;
 use std::{
@@ -12,7 +13,6 @@ use std::{
     ffi::OsString,
     fs::{self, File},
     io,
-    net::{Ipv4Addr, TcpListener},
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
@@ -31,10 +31,11 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
+use self::ports::Ports;
 use crate::{
     commands::certs::{self, Certificates},
     common::{
-        failure::{Failure, GENERAL, USAGE},
+        failure::{Failure, GENERAL},
         namespace, output,
         process::{Signals, command, exit_code, not_started, signal_code},
     },
@@ -43,6 +44,7 @@ use crate::{
 pub(crate) const DEV_HELP: &str = "\
 Each server is a separate process with its log on disk, and is safe to kill.
 Client ports are PORT, PORT+20000 and PORT+30000; each peer port is one higher.
+Any of these above 32767, except PORT, is replaced by a free lower port.
 Without --data-dir, all data is removed on exit.
 
 Examples:
@@ -61,7 +63,7 @@ pub(crate) struct DevArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// Client port of the first server.
-    #[arg(long, default_value_t = 2379, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, default_value_t = ports::DEFAULT, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: u16,
     /// Enable TLS with generated certificates, and require client certificates.
     #[arg(long)]
@@ -74,8 +76,6 @@ pub(crate) struct DevArgs {
     pub(crate) command: Vec<OsString>,
 }
 
-/// Gap between the servers' client ports. The first gap is doubled to avoid well-known ports.
-const PORT_STEP: u32 = 10_000;
 /// Server startup timeout.
 const READY: Duration = Duration::from_secs(30);
 /// Readiness poll interval.
@@ -174,15 +174,14 @@ fn environment(endpoints: &str, tls: Option<&Tls>) -> Environment {
 /// Starts the cluster, runs the command or waits for a signal, and stops the cluster.
 pub(crate) async fn run(args: DevArgs) -> Result<u8, Failure> {
     let mut signals = Signals::new()?;
-    let ports = ports(args.port, args.nodes)?;
-    check_free(&ports)?;
+    let ports = ports::choose(args.port, args.nodes, args.data_dir.as_deref())?;
     let directory = Directory::new(args.data_dir.as_deref())?;
     // At `localhost`, a lone server starts without waiting for former peers. Stored data keeps its URL.
     let is_throwaway = args.nodes == 1 && args.data_dir.is_none();
     let peer_host = if is_throwaway { "localhost" } else { HOST };
-    let plans: Vec<ServerSpec> = (1..)
+    let plans: Vec<ServerSpec> = (0..)
         .zip(ports)
-        .map(|(n, port)| directory.plan(n, port, peer_host))
+        .map(|(index, ports)| directory.plan(index, ports, peer_host))
         .collect();
     let mut servers = Vec::new();
     let tls = args.tls.then(|| Tls::new(&directory.path)).transpose()?;
@@ -241,47 +240,6 @@ fn client(endpoints: &str, tls: Option<&Tls>) -> Result<Client, Failure> {
     Ok(builder.connect()?)
 }
 
-/// The client ports. Each server's peer port is one higher.
-fn ports(first: u16, nodes: u16) -> Result<Vec<u16>, Failure> {
-    let offset = |n: u32| if n == 0 { 0 } else { (n + 1) * PORT_STEP };
-    let ports: Vec<u32> = (0..u32::from(nodes))
-        .map(|n| u32::from(first) + offset(n))
-        .collect();
-    let highest = u32::from(first) + offset(u32::from(nodes) - 1) + 1;
-    let room = u32::from(u16::MAX);
-    if highest > room {
-        let most = room
-            .checked_sub(offset(u32::from(nodes) - 1) + 1)
-            .filter(|most| *most > 0);
-        let advice = match most {
-            Some(most) => format!("--port may be at most {most}"),
-            None => "there are not enough ports for that many servers".to_owned(),
-        };
-        let message =
-            format!("{nodes} servers starting at port {first} would need port {highest}: {advice}");
-        return Err(Failure::new(USAGE, message));
-    }
-    Ok(ports
-        .into_iter()
-        .filter_map(|port| u16::try_from(port).ok())
-        .collect())
-}
-
-/// Checks that the ports are free. A server would detect a conflict only later, and meanwhile the
-/// other process might respond to the readiness check.
-fn check_free(ports: &[u16]) -> Result<(), Failure> {
-    for port in ports.iter().flat_map(|port| [*port, port + 1]) {
-        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
-            let advice = "choose other ports with --port";
-            Failure::new(
-                GENERAL,
-                format!("cannot use port {port}: {error}; {advice}"),
-            )
-        })?;
-    }
-    Ok(())
-}
-
 impl Directory {
     fn new(given: Option<&Path>) -> io::Result<Directory> {
         let (path, _temporary) = if let Some(path) = given {
@@ -298,12 +256,12 @@ impl Directory {
         })
     }
 
-    fn plan(&self, number: usize, port: u16, peer_host: &str) -> ServerSpec {
-        let name = format!("node{number}");
+    fn plan(&self, index: u16, ports: Ports, peer_host: &str) -> ServerSpec {
+        let name = ports::name(index);
         ServerSpec {
-            client: format!("{HOST}:{port}"),
-            peer: format!("{peer_host}:{}", port + 1),
-            listen_peer: format!("{HOST}:{}", port + 1),
+            client: format!("{HOST}:{}", ports.client),
+            peer: format!("{peer_host}:{}", ports.peer),
+            listen_peer: format!("{HOST}:{}", ports.peer),
             data_dir: self.path.join(&name),
             log: self.path.join(format!("{name}.log")),
             segment_mib: self.segment_mib,
@@ -551,33 +509,5 @@ fn signal_child(child: &Child, signal: Signal) {
         && let Err(error) = kill_process(id, signal)
     {
         tracing::debug!(%error, "failed to signal the process");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_port_in_use_is_rejected() {
-        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let port = taken.local_addr().unwrap().port();
-        assert!(check_free(&[port]).is_err());
-    }
-
-    #[test]
-    fn ports_are_as_documented_and_in_range() {
-        assert_eq!(ports(2379, 3).unwrap(), [2379, 22379, 32379]);
-        assert_eq!(ports(2379, 5).unwrap(), [2379, 22379, 32379, 42379, 52379]);
-        assert_eq!(ports(65534, 1).unwrap(), [65534]);
-        assert_eq!(ports(65535, 1).unwrap_err().code, USAGE);
-        let failure = ports(45_000, 3).unwrap_err();
-        assert!(
-            failure.message.contains("at most 35534"),
-            "{}",
-            failure.message
-        );
-        assert!(ports(1, 7).is_err());
-        assert_eq!(ports(35_534, 3).unwrap(), [35534, 55534, 65534]);
     }
 }
