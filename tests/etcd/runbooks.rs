@@ -84,7 +84,6 @@ impl Machines {
 
     async fn with_three(self) -> Self {
         let mut machines = self;
-        // Earlier releases know only etcd's list.
         machines.run(SETTINGS).await;
         machines
             .run("all$ echo CONCLAVE_MEMBERS=$MEMBERS >> /etc/default/conclave")

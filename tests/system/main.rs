@@ -40,7 +40,6 @@ mod jobs {
     mod command;
     mod groups;
     mod groups_commands;
-    mod groups_upgrade;
     mod merging;
     mod ordering;
     mod ordering_recovery;
@@ -50,7 +49,6 @@ mod jobs {
     mod several_queues;
     mod status;
     mod status_commands;
-    mod status_upgrade;
     mod tasks;
     mod trace_context;
     mod work_command;
@@ -168,6 +166,7 @@ mod operations {
 mod upgrades {
     mod hold;
     mod mixed_clusters;
+    mod released_cli;
     mod stored_data;
 }
 

@@ -9,8 +9,6 @@
 //!
 //! This is a crate of its own because it needs the Rust client. The tests of `core` and `server` use
 //! the rest of the testkit, and would otherwise be compiled again after every change to the client.
-//!
-//! The public items of both crates must stay, since `.ci/soak` compiles each release's tests with them.
 
 #![expect(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

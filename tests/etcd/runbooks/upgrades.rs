@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::symlink, path::Path};
 
 use conclave_client::Put;
-use conclave_harness::releases::{APPLY_VERSION, OLDER_RELEASES, RELEASE_BEFORE_SWITCH, released};
+use conclave_harness::releases::{APPLY_VERSION, LAST_APPLY_VERSION, LAST_RELEASE, released};
 use conclave_testkit::eventually;
 
 use super::Machines;
@@ -21,7 +21,7 @@ impl Machines {
         self.keys().await.iter().map(|it| name(&it.key)).collect()
     }
 
-    /// Waits until all three members have this apply version in force. Releases before 0.1.3 report 0.
+    /// Waits until all three members have this apply version in force.
     async fn reach(&self, version: u32) {
         let client = self.client_as("");
         eventually(&format!("apply version {version}"), || async {
@@ -76,17 +76,6 @@ async fn the_commands_for_an_upgrade_and_its_rollbacks_work() {
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn an_upgrade_from_the_last_apply_version_is_rolled_back_halfway_and_after_the_switch() {
-    let (release, version) = RELEASE_BEFORE_SWITCH;
-    upgrade_and_roll_back(&released(release), version).await;
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn an_upgrade_from_an_older_release_is_rolled_back_halfway_and_after_the_switch() {
-    // A restore keeps the apply version only from 0.1.2 on.
-    let is_covered = |(_, version): &(_, u32)| (5..RELEASE_BEFORE_SWITCH.1).contains(version);
-    for (release, version) in OLDER_RELEASES.into_iter().filter(is_covered) {
-        upgrade_and_roll_back(&released(release), version).await;
-    }
+async fn an_upgrade_from_the_last_release_is_rolled_back_halfway_and_from_a_backup() {
+    upgrade_and_roll_back(&released(LAST_RELEASE), LAST_APPLY_VERSION).await;
 }

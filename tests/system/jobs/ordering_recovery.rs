@@ -1,17 +1,13 @@
 //! Tests that the order of jobs survives restarts, checkpoint transfers, restores and upgrades.
 
-use std::time::Duration;
-
-use conclave_client::{
-    Client, NewJob, Put, QueueOrdering, QueuePolicy, QueueSettings, SetQueuePolicyRequest,
-};
-use conclave_harness::{Cluster, Directory, binary, releases::released};
-use conclave_testkit::{TIMEOUT, eventually};
+use conclave_client::Put;
+use conclave_harness::Cluster;
+use conclave_testkit::eventually;
 use serde_json::json;
 
 use crate::support::{
-    client::reason,
-    members::{UNFINISHED, assert_equal, make_leader, replace},
+    fixtures::serving_data_of,
+    members::make_leader,
     queues::{ok, queue},
     snapshots::{restore, save},
 };
@@ -135,7 +131,6 @@ async fn the_order_survives_a_checkpoint_transfer() {
     let mut cluster = Cluster::start_with("order-transfer", 3, FLAGS);
     let leader = cluster.leader().await;
     let (away, others) = ((leader + 1) % 3, [leader, (leader + 2) % 3]);
-    eventually("the new apply version", || is_upgraded(&cluster)).await;
     cluster.kill(away);
     let replaced = prepare(&cluster).await;
     let kv = cluster.client().kv();
@@ -155,125 +150,28 @@ async fn the_order_survives_a_checkpoint_transfer() {
     assert_order(&cluster, &replaced).await;
 }
 
-async fn is_upgraded(cluster: &Cluster) -> Option<()> {
-    (queue(cluster, "create probe --unordered").await.code == 0).then_some(())
-}
-
-/// Asserts that a server rejects every new option, and enqueues nothing. It is made the leader,
-/// since clients move there.
-async fn assert_rejects_ordering(cluster: &Cluster, node: usize) {
-    make_leader(cluster, node).await;
-    let client = Client::connect([&cluster.endpoints()[node]]).unwrap();
-    let session = cluster.session(&client, 4 * TIMEOUT).await;
-    let (jobs, job) = (session.queue("early"), || NewJob::new("x"));
-    jobs.put("plain").await.unwrap();
-    let mut claim = jobs.take().await.unwrap().remove(0);
-    for new in [
-        job().batch("b"),
-        job().after("b"),
-        job().key("k").replace(),
-        job().attempts(1),
-    ] {
-        assert_eq!(reason(jobs.put(new.clone()).await), UNFINISHED);
-        assert_eq!(reason(claim.ack_and_put([new]).await), UNFINISHED);
-    }
-    claim.ack().await.unwrap();
-    let fair = QueueOrdering {
-        fair: Some(true),
-        ..QueueOrdering::default()
-    };
-    let (queues, policy) = (client.queues(), QueuePolicy::default());
-    let set = queues.set_ordering("early", fair, policy, QueueSettings::default());
-    assert_eq!(reason(set.await), UNFINISHED);
-    let none = jobs.take().wait(Duration::from_millis(50)).await.unwrap();
-    assert!(none.is_empty());
-}
-
+/// The queue of the fixture has a claimed job in the group `g`, and a ready one with the key `u`.
 #[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn ordering_waits_for_the_last_member_and_then_follows_older_jobs() {
-    let (old, current) = (released("0.1.2"), binary());
-    let directory = Directory::new("order-upgrade");
-    let mut cluster = Cluster::start_programs(directory, &[&*old; 3], Box::new(|_, _| ()));
-    ok(&cluster, "put older first --group g").await;
-    ok(&cluster, "put older v1 --group g --unique k").await;
-    for node in [1, 2] {
-        replace(&mut cluster, node, current).await;
-    }
-    assert_rejects_ordering(&cluster, 0).await;
-    assert_rejects_ordering(&cluster, 1).await;
-
-    replace(&mut cluster, 0, current).await;
-    eventually("the new apply version", || is_upgraded(&cluster)).await;
-    let replaced = prepare(&cluster).await;
-    make_leader(&cluster, 0).await;
-    assert_order(&cluster, &replaced).await;
-
-    // Jobs from before the upgrade keep their group's concurrency of 1, and can be replaced.
-    ok(&cluster, "create older --group-concurrency 2").await;
-    ok(&cluster, "put older v2 --unique k --replace").await;
-    let (_, first) = take(&cluster, "older").await;
-    assert_none_starts(&cluster, "older").await;
-    ok(&cluster, &format!("ack {first}")).await;
-    complete(&cluster, "older", "v2").await;
-    assert_equal(&mut cluster).await;
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn unordered_groups_and_batch_outcomes_wait_for_the_last_member_of_0_1_3() {
-    let (old, current) = (released("0.1.3"), binary());
-    let directory = Directory::new("unordered-upgrade");
-    let mut cluster = Cluster::start_programs(directory, &[&*old; 3], Box::new(|_, _| ()));
-    let is_ready =
-        || async { (queue(&cluster, "create older --fair").await.code == 0).then_some(()) };
-    eventually("apply version 6", is_ready).await;
+async fn stored_jobs_of_0_1_2_keep_their_groups_concurrency_of_1_and_can_be_replaced() {
+    let cluster = serving_data_of("0.1.2").await;
     for line in [
-        "put older a1 --group a --batch old",
-        "put older a2 --group a",
-        "put older b1 --group b --batch old",
-        "put older c1 --group c",
-        "put waiters w --after old",
+        "create first/queue --group-concurrency 2",
+        "put first/queue next --group g",
+        "put first/queue v2 --unique u --replace",
     ] {
         ok(&cluster, line).await;
     }
-    complete(&cluster, "older", "a1").await;
-    for node in [1, 2] {
-        replace(&mut cluster, node, current).await;
-    }
-    for node in [0, 1] {
-        make_leader(&cluster, node).await;
-        let client = Client::connect([&cluster.endpoints()[node]]).unwrap();
-        let session = cluster.session(&client, 4 * TIMEOUT).await;
-        let waiter = NewJob::new("x").after("old").even_if_failed();
-        assert_eq!(reason(session.queue("early").put(waiter).await), UNFINISHED);
-        let unordered = SetQueuePolicyRequest {
-            queue: "early".to_owned(),
-            unordered: Some(true),
-            ..SetQueuePolicyRequest::default()
-        };
-        let queues = client.queues();
-        assert_eq!(reason(queues.set_options(unordered).await), UNFINISHED);
-        // An old member ignores the group, and can neither cancel matches nor rank jobs.
-        let search = || queues.find("older").group("c");
-        assert_eq!(search().step().await.unwrap().unwrap().len(), 1);
-        match node {
-            0 => assert_eq!(reason(search().cancel().await), UNFINISHED),
-            _ => assert_eq!(search().cancel().await.unwrap().len(), 1),
-        }
-        let many = Vec::from_iter(1_000..3_000);
-        assert!(queues.cancel(&many).await.unwrap().is_empty());
-    }
-    ok(&cluster, "create older --unordered=false").await;
+    complete(&cluster, "first/queue", "v2").await;
+    assert_none_starts(&cluster, "first/queue").await;
+    ok(&cluster, "cancel 1").await;
+    complete(&cluster, "first/queue", "next").await;
+}
 
-    replace(&mut cluster, 0, current).await;
-    eventually("the new apply version", || is_upgraded(&cluster)).await;
-    complete(&cluster, "older", "b1").await;
-    complete(&cluster, "older", "a2").await;
-    let waiter = queue(&cluster, "take waiters --wait 20s -o json").await;
-    assert_eq!(waiter.json()["awaited"]["old"]["done"], 2);
-    let replaced = prepare(&cluster).await;
-    make_leader(&cluster, 0).await;
-    assert_order(&cluster, &replaced).await;
-    assert_equal(&mut cluster).await;
+/// The batch of the fixture has a finished job and a ready one, and a third job waits for it.
+#[tokio::test]
+async fn a_stored_batch_of_0_1_3_reports_its_outcome() {
+    let cluster = serving_data_of("0.1.3").await;
+    complete(&cluster, "first/fair", "unfinished").await;
+    let waiter = queue(&cluster, "take first/fair --wait 20s -o json").await;
+    assert_eq!(waiter.json()["awaited"]["first/batch"]["done"], 2);
 }

@@ -11,7 +11,7 @@ use conclave_testkit::{TIMEOUT, eventually, in_repository, soon};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::oneshot, time::timeout};
 
-use crate::support::{client::named, members::recording, queues::ok};
+use crate::support::{client::named, queues::ok};
 
 #[derive(Deserialize, Serialize)]
 struct Greeting {
@@ -127,7 +127,7 @@ async fn a_handler_fails_snoozes_or_gives_up() {
     const BROKEN: Task<()> = Task::new("broken");
     const HOPELESS: Task<()> = Task::new("hopeless");
     const ODD: Task<(), BTreeMap<(u8, u8), u8>> = Task::new("odd");
-    let cluster = recording(Cluster::ready("tasks-rust", 1).await).await;
+    let cluster = Cluster::ready("tasks-rust", 1).await;
     let client = cluster.client();
     let has_snoozed = std::sync::atomic::AtomicBool::new(false);
     let router = Router::new()

@@ -1,15 +1,9 @@
 //! Tests counters on real servers, through the CLI and while leaders are killed.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
 use conclave_client::{Client, Error, SessionInfo};
-use conclave_harness::{Cluster, Directory};
+use conclave_harness::Cluster;
 use conclave_testkit::{TIMEOUT, eventually};
 use tokio::{
     task::JoinSet,
@@ -176,37 +170,4 @@ async fn each_counter_addition_counts_once_while_leaders_are_killed() {
     assert_eq!(all.await.unwrap().unwrap(), CLIENTS * TIMES);
     let value = client.counter_value("all").await.unwrap();
     assert_eq!(value, Some(CLIENTS * TIMES));
-}
-
-#[tokio::test]
-async fn counters_are_rejected_while_one_member_holds_the_upgrade() {
-    let holds = Arc::new(AtomicBool::new(true));
-    let held = Arc::clone(&holds);
-    let directory = Directory::new("counter-held");
-    let environment = Box::new(move |node, command: &mut std::process::Command| {
-        if node == 2 && held.load(Ordering::Relaxed) {
-            command.arg("--hold-upgrade");
-        }
-    });
-    let mut cluster = Cluster::start_in(directory, 3, environment);
-    cluster.leader().await;
-    let lock = cluster.run(["lock", "a", "--", "true"]).await;
-    assert_eq!(lock.code, 0, "{lock:?}");
-    let rejected = eventually("the first version", || async {
-        let rejected = cluster.run(["counter", "add", "jobs"]).await;
-        rejected
-            .stderr
-            .contains("the upgrade is not finished")
-            .then_some(rejected)
-    })
-    .await;
-    assert_eq!(rejected.code, 1, "{rejected:?}");
-    holds.store(false, Ordering::Relaxed);
-    assert_eq!(cluster.stop(2).await, 0);
-    cluster.spawn(2);
-    eventually("counters", || async {
-        let added = cluster.run(["counter", "add", "jobs"]).await;
-        (added.code == 0).then_some(())
-    })
-    .await;
 }

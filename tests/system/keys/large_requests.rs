@@ -1,7 +1,7 @@
 //! Tests `--max-request-bytes` far above its default.
 
 use conclave_client::{Client, Get, Put};
-use conclave_harness::{Cluster, Directory, binary, releases::released};
+use conclave_harness::Cluster;
 use conclave_testkit::{eventually, ready};
 
 use crate::support::snapshots::{restore, save};
@@ -45,33 +45,4 @@ async fn a_value_of_32_mib_is_restored_fetched_forwarded_and_replayed() {
     cluster.kill(1);
     cluster.spawn(1);
     assert_has(&cluster, 1, 2).await;
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn large_requests_wait_for_the_end_of_an_upgrade() {
-    let released = released("0.1.1");
-    let current = binary();
-    let mut cluster = Cluster::start_programs(
-        Directory::new("large-mixed"),
-        &[released.as_path(); 2],
-        Box::new(|_, _| ()),
-    );
-    eventually("a timestamp", || async {
-        cluster.client().timestamp().await.ok()
-    })
-    .await;
-    let kv = client(&cluster, 0).kv();
-    let put = || kv.put(Put::new("k", vec![1; 4 << 20]));
-    for node in 0..2 {
-        cluster.kill(node);
-        cluster.install(node, current);
-        cluster.spawn_with(node, &FLAGS[..1]);
-        ready(cluster.ports(node).0).await;
-        if node == 0 {
-            let early = put().await.unwrap_err().to_string();
-            assert!(early.contains("upgrade"), "{early}");
-        }
-    }
-    eventually("a large put", || async { put().await.ok() }).await;
 }

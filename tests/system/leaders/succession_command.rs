@@ -1,19 +1,14 @@
-//! Tests priorities and transfers through `conclave elect`, also with older clients and servers.
+//! Tests priorities and transfers through `conclave elect`, also beside etcd's clients.
 
-use std::{fs, future::pending, process::Command};
+use std::fs;
 
-use conclave_client::{Get, KeyRange, Session};
-use conclave_harness::{
-    Cluster, Directory, Process, binary, conclave_at, releases::released, reported,
-};
+use conclave_harness::{Cluster, Process, conclave_at, reported};
 use conclave_testkit::{eventually, in_repository, runs, skip};
 use rustix::process::Signal;
 
 use crate::support::{
     cli::{fails, run},
-    client::options,
     leaders::line_is,
-    members::{make_leader, replace},
 };
 
 /// Keeps a shell running for at most five minutes.
@@ -142,8 +137,8 @@ async fn a_command_that_ignores_a_transfer_is_killed_at_the_deadline() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn etcd_clients_released_clients_and_priorities_share_an_election() {
+#[ignore = ".ci/run failovers"]
+async fn etcd_clients_and_priorities_share_an_election() {
     let tools = in_repository("target/tools");
     let etcdctl = tools.join("etcd-3.7/etcdctl");
     if !etcdctl.exists() {
@@ -151,31 +146,18 @@ async fn etcd_clients_released_clients_and_priorities_share_an_election() {
     }
     let mut cluster = Cluster::ready("elect-mixed", 1).await;
     let (client, endpoint) = (cluster.client(), cluster.endpoints().remove(0));
-    let mut old = conclave_at(&released("0.1.3"));
-    old.args(["--endpoints", &endpoint]);
-    // Its lock-delay may last for the whole TTL.
-    let old = old.args(arguments(&cluster, "old", "--ttl 20s"));
-    let old = Process::start(cluster.directory(), old);
-    have_led(&cluster, &["old"]).await;
     let _low = candidate(&cluster, "low", "--priority 1 --rejoin");
-    line_is(&client, &["old", "low"]).await;
+    have_led(&cluster, &["low"]).await;
     let mut etcd = conclave_at(&etcdctl);
     etcd.args(["--endpoints", &endpoint, "elect", "db", "etcd"]);
     let etcd = Process::start(cluster.directory(), &mut etcd);
-    line_is(&client, &["old", "low", "etcd"]).await;
+    line_is(&client, &["low", "etcd"]).await;
     let _mid = candidate(&cluster, "mid", "--priority 5");
-    line_is(&client, &["old", "low", "etcd", "mid"]).await;
+    line_is(&client, &["low", "etcd", "mid"]).await;
     let _high = candidate(&cluster, "high", "--priority 9");
-    line_is(&client, &["old", "low", "etcd", "high", "mid"]).await;
+    line_is(&client, &["low", "etcd", "high", "mid"]).await;
     fails(&cluster, "elect db --transfer --to high", 1, "NO_SUCCESSOR").await;
 
-    let _transfer = cluster.begin("elect db --transfer --within 1s".split(' '));
-    let old = old.ended().await;
-    assert!(
-        old.code == 75 && old.stderr.contains("deadline of a transfer"),
-        "{old:?}"
-    );
-    have_led(&cluster, &["old", "low"]).await;
     cluster.kill(0);
     cluster.spawn(0);
     line_is(&client, &["low", "etcd", "high", "mid"]).await;
@@ -187,58 +169,9 @@ async fn etcd_clients_released_clients_and_priorities_share_an_election() {
     assert!(log.ends_with("stop low\n"), "{log}");
     line_is(&client, &["etcd", "high", "mid", "low"]).await;
     fails(&cluster, "elect db --transfer", 1, "NOT_TRANSFERABLE").await;
-    assert_eq!(leaders(&cluster), ["old", "low"]);
+    assert_eq!(leaders(&cluster), ["low"]);
     etcd.signal(Signal::INT);
-    have_led(&cluster, &["old", "low", "high"]).await;
+    have_led(&cluster, &["low", "high"]).await;
     assert_eq!(run(&cluster, "elect db --transfer --to low").await.code, 0);
-    have_led(&cluster, &["old", "low", "high", "low"]).await;
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn priorities_transfers_and_slots_wait_for_the_last_member() {
-    let (old, current) = (released("0.1.3"), binary());
-    let (directory, flags) = (Directory::new("elect-upgrade"), |_, _: &mut Command| ());
-    let mut cluster =
-        Cluster::start_programs(directory, &[&old, current, current], Box::new(flags));
-    cluster.leader().await;
-    let client = cluster.client();
-    let _a = candidate(&cluster, "a", "");
-    have_led(&cluster, &["a"]).await;
-    let _b = candidate(&cluster, "b", "");
-    cluster.waiters("db", 1).await;
-    let keys = async || {
-        let all = Get::new(KeyRange::all());
-        client.kv().get(all).await.unwrap().kvs
-    };
-    let before = keys().await;
-    let patient = candidate(&cluster, "patient", "--priority 2 --rejoin");
-    reported(&patient, "UPGRADE_UNFINISHED").await;
-    let library = cluster.client();
-    tokio::spawn(async move {
-        let campaign = |session: &Session| session.campaign("db").value("library").priority(1);
-        library.lead(options(), campaign, |_| pending::<()>()).await
-    });
-    for node in [0, 1] {
-        make_leader(&cluster, node).await;
-        let endpoint = &cluster.endpoints()[node];
-        for line in [
-            "elect db c --priority 1",
-            "elect db --transfer",
-            "slots shards c --count 4 -- true",
-        ] {
-            let line = format!("--endpoints {endpoint} {line}");
-            fails(&cluster, &line, 1, "UPGRADE_UNFINISHED").await;
-        }
-    }
-    assert_eq!(keys().await, before);
-
-    replace(&mut cluster, 0, current).await;
-    eventually("a transfer", || async {
-        (run(&cluster, "elect db --transfer --to b").await.code == 0).then_some(())
-    })
-    .await;
-    have_led(&cluster, &["a", "b"]).await;
-    line_is(&client, &["b", "patient", "library", "a"]).await;
-    assert_eq!(client.all_slots().await.unwrap(), []);
+    have_led(&cluster, &["low", "high", "low"]).await;
 }

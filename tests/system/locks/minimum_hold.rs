@@ -1,8 +1,8 @@
 //! Tests the minimum hold of a lock.
 
-use std::{process::Command, time::Duration};
+use std::time::Duration;
 
-use conclave_harness::{Cluster, Directory, releases::released};
+use conclave_harness::Cluster;
 use conclave_testkit::TIMEOUT;
 
 use crate::support::{
@@ -99,20 +99,4 @@ async fn a_minimum_hold_needs_one_exclusive_lock_and_no_wait() {
         assert_eq!(reason(request.await), "INVALID_ARGUMENT");
     }
     assert!(lock().at_least(Duration::ZERO).shared().await.is_ok());
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn an_older_server_rejects_a_minimum_hold_and_a_drain() {
-    let (directory, flags) = (Directory::new("at-least-old"), |_, _: &mut Command| ());
-    let cluster = Cluster::start_programs(directory, &[&released("0.1.4")], Box::new(flags));
-    cluster.leader().await;
-    for line in [
-        "lock a --at-least 1m -- true",
-        "slots shards --drain a",
-        "slots shards --resume a",
-    ] {
-        fails(&cluster, line, 1, "UPGRADE_UNFINISHED").await;
-    }
-    assert_eq!(run(&cluster, "lock a --try -- true").await.code, 0);
 }

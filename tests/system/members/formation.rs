@@ -6,7 +6,7 @@ mod recovery;
 use std::{fs, net::TcpStream, time::Duration};
 
 use conclave_client::{Client, Get, Put};
-use conclave_harness::{Cluster, Directory, releases::released};
+use conclave_harness::{Cluster, Directory};
 use conclave_testkit::{eventually, free_ports, http_get, ready, within};
 
 use crate::support::cli::ok;
@@ -386,23 +386,6 @@ async fn a_renamed_member_replaces_itself_and_deletes_the_packs_that_outlived_it
     fs::write(packs.join(format!("pack-{:020}", 1)), "bodies").unwrap();
     start(&mut cluster, 0, 3, "");
     logs(&cluster, 0, "deleted the files of the removed member").await;
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn a_server_joins_members_of_0_1_4_as_their_client() {
-    let mut cluster = servers("formation-released", 1);
-    cluster.install(0, &released("0.1.4"));
-    cluster.spawn(0);
-    put(&cluster).await;
-    cluster.extend();
-    start(&mut cluster, 1, 2, "");
-    logs(&cluster, 1, "only members of an earlier release").await;
-    cluster.kill(1);
-    let join = format!("--join={}", cluster.endpoints()[0]);
-    start(&mut cluster, 1, 2, &join);
-    ready(cluster.ports(1).0).await;
-    assert!(has_key(&cluster).await);
 }
 
 #[tokio::test]

@@ -11,7 +11,6 @@ use serde_json::json;
 use crate::support::{
     cli::{ok, run},
     client::named,
-    members::recording,
     users::{add_users, login},
 };
 
@@ -72,7 +71,7 @@ async fn find_locates_one_job_of_100_000_and_redrives_5_000() {
 
 #[tokio::test]
 async fn cancelling_the_matches_spares_the_results_of_finished_jobs() {
-    let cluster = recording(Cluster::ready("find-finished", 1).await).await;
+    let cluster = Cluster::ready("find-finished", 1).await;
     let put = "queue put mail x --header customer=42 --keep-result 1h";
     let done = ok(&cluster, put).await;
     ok(&cluster, "queue work mail --drain -- echo sent").await;
@@ -87,7 +86,7 @@ async fn cancelling_the_matches_spares_the_results_of_finished_jobs() {
 #[tokio::test]
 #[ignore = ".ci/run loads"]
 async fn the_busiest_caller_and_its_sessions_are_named() {
-    let cluster = recording(Cluster::ready("callers", 3).await).await;
+    let cluster = Cluster::ready("callers", 3).await;
     add_users(&cluster).await;
     let session = login(&cluster, "ann")
         .session(named("mailer"))
@@ -119,7 +118,7 @@ async fn the_busiest_caller_and_its_sessions_are_named() {
 #[tokio::test]
 async fn slow_requests_are_logged_with_their_phases_and_waits_are_not_slow() {
     let cluster = Cluster::start_with("slow", 1, &["--warning-unary-request-duration=1us"]);
-    let cluster = recording(cluster).await;
+    cluster.leader().await;
     let client = cluster.client();
     let (first, second) = (
         client.session(named("a")).await,
@@ -186,7 +185,7 @@ async fn a_wait_that_a_stop_ends_is_not_slow() {
 #[tokio::test]
 #[ignore = ".ci/run loads"]
 async fn one_member_reports_the_callers_of_all_and_hides_other_users() {
-    let cluster = recording(Cluster::ready("callers-balanced", 3).await).await;
+    let cluster = Cluster::ready("callers-balanced", 3).await;
     add_users(&cluster).await;
     login(&cluster, "root").kv().get("a").await.unwrap();
     let ann = login(&cluster, "ann");

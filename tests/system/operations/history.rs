@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conclave_client::Put;
-use conclave_harness::{Cluster, Directory, binary, releases::released};
+use conclave_harness::Cluster;
 use conclave_proto::v1::{HistoryEvent, ListHistoryRequest, history_client::HistoryClient};
 use conclave_testkit::eventually;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use tonic::transport::Endpoint;
 use crate::support::{
     cli::{ok, run},
     client::named,
-    members::{assert_equal, make_leader, recording, replace},
+    fixtures::serving_data_of,
     snapshots::{restore, save},
     users::{add_users, login},
 };
@@ -33,7 +33,7 @@ pub async fn history(cluster: &Cluster, line: &str, fields: &[&str]) -> Value {
 
 #[tokio::test]
 async fn who_held_a_lock_and_who_ended_it() {
-    let cluster = recording(Cluster::ready("history-lock", 3).await).await;
+    let cluster = Cluster::ready("history-lock", 3).await;
     add_users(&cluster).await;
     let ann = login(&cluster, "ann");
     let first = ann.session(named("deployer-1")).await.unwrap();
@@ -84,7 +84,7 @@ async fn who_held_a_lock_and_who_ended_it() {
 
 #[tokio::test]
 async fn who_purged_deleted_and_changed_a_role_is_recorded_and_logged_once() {
-    let cluster = recording(Cluster::ready("history-calls", 3).await).await;
+    let cluster = Cluster::ready("history-calls", 3).await;
     add_users(&cluster).await;
     for line in ["queue put mail a", "queue put mail b", "queue purge mail"] {
         ok(&cluster, &format!("{line} --user ann:pw")).await;
@@ -131,14 +131,15 @@ async fn who_purged_deleted_and_changed_a_role_is_recorded_and_logged_once() {
 
 #[tokio::test]
 async fn a_user_sees_only_the_history_of_what_it_may_read() {
-    let cluster = recording(Cluster::ready("history-users", 1).await).await;
+    let cluster = Cluster::ready("history-users", 1).await;
     add_users(&cluster).await;
     let root = login(&cluster, "root");
     let session = root.session(named("hidden-worker")).await.unwrap();
     let _held = session.lock("hidden").await.unwrap();
     for line in [
         "unlock hidden --force --reason hidden",
-        "queue pause probe",
+        "queue create hidden",
+        "queue pause hidden",
         "kv put hidden/a 1",
         "kv del hidden/ --prefix",
         "queue schedule nightly reports x --every 1d",
@@ -174,7 +175,7 @@ async fn a_user_sees_only_the_history_of_what_it_may_read() {
 
 #[tokio::test]
 async fn the_attempts_of_a_job_outlast_it_and_stay_text() {
-    let cluster = recording(Cluster::ready("history-job", 1).await).await;
+    let cluster = Cluster::ready("history-job", 1).await;
     let (client, hostile) = (cluster.client(), "no\x1b[2J\nway\u{202e}");
     let one = client
         .session(named("worker-1"))
@@ -216,7 +217,7 @@ async fn the_attempts_of_a_job_outlast_it_and_stay_text() {
     let _held = session.lock("deploy").await.unwrap();
     client.force_release("deploy", hostile, None).await.unwrap();
     let table = ok(&cluster, "history --since 1h").await;
-    assert_eq!(table.lines().count(), 1 + 6, "{table}");
+    assert_eq!(table.lines().count(), 1 + 5, "{table}");
     for text in [table, cluster.log(0)] {
         assert!(
             !text.contains(['\x1b', '\u{202e}']) && !text.contains("\nway"),
@@ -227,7 +228,7 @@ async fn the_attempts_of_a_job_outlast_it_and_stay_text() {
 
 #[tokio::test]
 async fn a_schedule_shows_its_runs_and_their_outcomes_and_runs_on_demand() {
-    let cluster = recording(Cluster::ready("history-schedule", 1).await).await;
+    let cluster = Cluster::ready("history-schedule", 1).await;
     let reports = cluster
         .client()
         .session(named("reporter"))
@@ -343,7 +344,8 @@ async fn incident(cluster: &Cluster) {
 #[ignore = ".ci/run failovers"]
 async fn all_members_agree_after_a_checkpoint_transfer_and_a_restart() {
     const FLAGS: &[&str] = &["--snapshot-count=20", "--log-retention-bytes=1000000"];
-    let mut cluster = recording(Cluster::start_with("history-transfer", 3, FLAGS)).await;
+    let mut cluster = Cluster::start_with("history-transfer", 3, FLAGS);
+    cluster.leader().await;
     let leader = cluster.leader().await;
     let (away, others) = ((leader + 1) % 3, [leader, (leader + 2) % 3]);
     cluster.kill(away);
@@ -357,7 +359,7 @@ async fn all_members_agree_after_a_checkpoint_transfer_and_a_restart() {
     })
     .await;
     let expected = events_at(&cluster, leader).await;
-    assert!(expected.len() >= 6, "{expected:?}");
+    assert!(expected.len() >= 5, "{expected:?}");
     cluster.spawn(away);
     assert_eq!(events_at(&cluster, away).await, expected);
     assert!(cluster.log(away).contains("installing a checkpoint"));
@@ -370,7 +372,7 @@ async fn all_members_agree_after_a_checkpoint_transfer_and_a_restart() {
 
 #[tokio::test]
 async fn a_restore_keeps_the_history_and_adds_itself() {
-    let mut cluster = recording(Cluster::ready("history-restore", 1).await).await;
+    let mut cluster = Cluster::ready("history-restore", 1).await;
     incident(&cluster).await;
     let before = events_at(&cluster, 0).await;
     save(&cluster, "").await;
@@ -386,29 +388,11 @@ async fn a_restore_keeps_the_history_and_adds_itself() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn the_history_begins_when_the_last_member_is_upgraded() {
-    let (old, current) = (released("0.1.2"), binary());
-    let directory = Directory::new("history-upgrade");
-    let mut cluster = Cluster::start_programs(directory, &[&*old; 3], Box::new(|_, _| ()));
-    cluster.leader().await;
-    for node in [1, 2] {
-        replace(&mut cluster, node, current).await;
-    }
-    make_leader(&cluster, 1).await;
+async fn data_from_before_the_history_gets_one_that_begins_with_the_upgrade() {
+    let cluster = serving_data_of("0.1.2").await;
+    assert_eq!(events_at(&cluster, 0).await, []);
     incident(&cluster).await;
-    assert_eq!(events_at(&cluster, 1).await, []);
-    ok(&cluster, "queue resume mail").await;
-
-    replace(&mut cluster, 0, current).await;
-    let mut cluster = recording(cluster).await;
-    incident(&cluster).await;
-    assert_eq!(events_at(&cluster, 0).await.len(), 6);
-    assert!(
-        run(&cluster, "history")
-            .await
-            .stderr
-            .contains("may be missing")
-    );
-    assert_equal(&mut cluster).await;
+    assert_eq!(events_at(&cluster, 0).await.len(), 5);
+    let shown = run(&cluster, "history").await;
+    assert!(shown.stderr.contains("may be missing"), "{shown:?}");
 }

@@ -16,7 +16,6 @@ use super::history::history;
 use crate::support::{
     cli::{ok, run},
     client::named,
-    members::recording,
     users::{add_users, login},
 };
 
@@ -83,7 +82,7 @@ async fn assert_logged_once(cluster: &Cluster, selection: &str) {
 
 #[tokio::test]
 async fn each_kind_of_call_has_an_event_and_an_audit_line() {
-    let cluster = recording(Cluster::ready("events-calls", 1).await).await;
+    let cluster = Cluster::ready("events-calls", 1).await;
     ok(&cluster, "queue put q x --attempts 1").await;
     run(&cluster, "queue work q --drain -- false").await;
     for (line, expected) in CALLS.lines().map(|it| it.split_once(" => ").unwrap()) {
@@ -129,7 +128,6 @@ async fn each_kind_of_call_has_an_event_and_an_audit_line() {
 async fn every_change_of_members_names_the_member_and_is_logged_once() {
     let mut cluster = Cluster::founder("events-members");
     cluster.leader().await;
-    cluster = recording(cluster).await;
     let [first, second] = [(); 2].map(|()| format!("127.0.0.1:{}", free_ports(1)[0]));
     let url = |address| format!("http://{address}");
     let members = cluster.client().members();
@@ -168,7 +166,7 @@ async fn every_change_of_members_names_the_member_and_is_logged_once() {
 
 #[tokio::test]
 async fn grants_terms_and_drains_have_events() {
-    let cluster = recording(Cluster::ready("events-grants", 1).await).await;
+    let cluster = Cluster::ready("events-grants", 1).await;
     let _running = [
         "elect e a",
         "elect e b",
@@ -215,7 +213,7 @@ async fn grants_terms_and_drains_have_events() {
 #[tokio::test]
 #[ignore = ".ci/run failovers"]
 async fn runs_that_an_outage_prevented_have_an_event() {
-    let mut cluster = recording(Cluster::ready("events-missed", 1).await).await;
+    let mut cluster = Cluster::ready("events-missed", 1).await;
     ok(&cluster, "queue schedule often q --every 1s").await;
     cluster.kill(0);
     // A schedule knows up to 64 run times. Those count as skipped, and later ones as missed.

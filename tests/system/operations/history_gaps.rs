@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use conclave_client::{HistoryQuery, HistorySubject, Put};
-use conclave_harness::{Cluster, Directory, binary, releases::released};
+use conclave_harness::Cluster;
 use conclave_proto::etcd::etcdserverpb::{
     LeaseGrantRequest, PutRequest, kv_client::KvClient, lease_client::LeaseClient,
 };
@@ -15,19 +15,10 @@ use super::history::history;
 use crate::support::{
     cli::{ok, run},
     client::named,
-    members::recording,
+    fixtures::restored_from,
     snapshots::{restore, save},
     users::{add_users, login},
 };
-
-/// Waits for apply version 7.
-async fn current(cluster: Cluster) -> Cluster {
-    let is_current = || async {
-        (run(&cluster, "queue create probe --unordered").await.code == 0).then_some(())
-    };
-    eventually("the new apply version", is_current).await;
-    cluster
-}
 
 /// Holds a lock as an etcd client does.
 async fn lock_with_lease(cluster: &Cluster, key: String) {
@@ -44,7 +35,7 @@ async fn lock_with_lease(cluster: &Cluster, key: String) {
     KvClient::new(channel).put(put).await.unwrap();
 }
 
-/// Backs up a lock, a term, a claim and an etcd client's lock, and restores them with this binary.
+/// Backs up a lock, a term, a claim and an etcd client's lock, and restores them.
 async fn restore_busy(cluster: &mut Cluster) {
     let client = cluster.client();
     let session = client.session(named("deployer")).await.unwrap();
@@ -55,18 +46,11 @@ async fn restore_busy(cluster: &mut Cluster) {
     lock_with_lease(cluster, "leased/7".to_owned()).await;
     save(cluster, "").await;
     session.close().await.unwrap();
-    cluster.install(0, binary());
     restore(cluster).await;
 }
 
-async fn assert_unknown(cluster: &Cluster) {
-    for line in [
-        "lock deploy",
-        "election primary",
-        "lock leased",
-        "session",
-        "job 1",
-    ] {
+async fn assert_unknown(cluster: &Cluster, selections: &[&str]) {
+    for line in selections {
         let events = history(cluster, line, &["/unknown/cause", "/summary"]).await;
         assert_eq!(events.as_array().unwrap().len(), 1, "{line}: {events}");
         assert_eq!(events[0][0], "restore", "{line}: {events}");
@@ -83,9 +67,16 @@ async fn assert_unknown(cluster: &Cluster) {
 
 #[tokio::test]
 async fn what_a_restore_has_lost_reads_as_unknown_and_nothing_else_does() {
-    let mut cluster = current(Cluster::ready("history-gap", 1).await).await;
+    let mut cluster = Cluster::ready("history-gap", 1).await;
     restore_busy(&mut cluster).await;
-    assert_unknown(&cluster).await;
+    let lost = [
+        "lock deploy",
+        "election primary",
+        "lock leased",
+        "session",
+        "job 1",
+    ];
+    assert_unknown(&cluster, &lost).await;
 
     let gaps = &run(&cluster, "history -o json").await.json()["gaps"];
     assert_eq!(gaps.as_array().unwrap().len(), 1, "{gaps}");
@@ -100,18 +91,22 @@ async fn what_a_restore_has_lost_reads_as_unknown_and_nothing_else_does() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
 async fn the_same_holds_for_a_backup_of_the_first_release_with_a_history() {
-    let (old, directory) = (released("0.1.3"), Directory::new("history-old-gap"));
-    let cluster = Cluster::start_programs(directory, &[&*old], Box::new(|_, _| ()));
-    let mut cluster = recording(cluster).await;
-    restore_busy(&mut cluster).await;
-    assert_unknown(&current(cluster).await).await;
+    let mut cluster = restored_from("0.1.3", 1).await;
+    cluster.spawn(0);
+    cluster.leader().await;
+    let lost = [
+        "lock first/lock",
+        "election first/election",
+        "lock first/etcd",
+        "session 5559e563ef77a4d4",
+    ];
+    assert_unknown(&cluster, &lost).await;
 }
 
 #[tokio::test]
 async fn grants_that_are_still_held_appear_in_every_list_that_covers_them() {
-    let cluster = current(Cluster::ready("history-held", 1).await).await;
+    let cluster = Cluster::ready("history-held", 1).await;
     lock_with_lease(&cluster, format!("long/7:{}", "o".repeat(1_100_000))).await;
     add_users(&cluster).await;
     let session = login(&cluster, "ann").session(named("a")).await.unwrap();
@@ -140,7 +135,7 @@ async fn grants_that_are_still_held_appear_in_every_list_that_covers_them() {
 
 #[tokio::test]
 async fn a_purged_job_leads_to_the_purge_and_other_jobs_do_not() {
-    let cluster = current(Cluster::ready("history-purged", 1).await).await;
+    let cluster = Cluster::ready("history-purged", 1).await;
     for queue in ["mail", "other", "mail", "mail", "other"] {
         ok(&cluster, &format!("queue put {queue} x")).await;
     }
@@ -156,12 +151,8 @@ async fn a_purged_job_leads_to_the_purge_and_other_jobs_do_not() {
 
 #[tokio::test]
 async fn a_pruning_import_is_audited_at_any_log_level() {
-    let cluster = current(Cluster::start_with(
-        "history-prune",
-        1,
-        &["--log-level=error"],
-    ))
-    .await;
+    let cluster = Cluster::start_with("history-prune", 1, &["--log-level=error"]);
+    cluster.leader().await;
     // Long keys make it a large request, which another thread handles.
     let long = format!("cfg/b{}", "b".repeat(100_000));
     for key in ["cfg/a", &long, "cfg/c"] {
@@ -188,7 +179,7 @@ async fn a_pruning_import_is_audited_at_any_log_level() {
 
 #[tokio::test]
 async fn a_late_run_is_found_at_the_time_when_it_was_due() {
-    let mut cluster = current(Cluster::ready("history-late", 1).await).await;
+    let mut cluster = Cluster::ready("history-late", 1).await;
     ok(&cluster, "queue schedule often mail x --every 1s").await;
     let runs = HistoryQuery::default().about(HistorySubject::Schedule, "often");
     eventually("a run", || async {
@@ -210,7 +201,7 @@ async fn a_late_run_is_found_at_the_time_when_it_was_due() {
 
 #[tokio::test]
 async fn deleting_the_key_of_a_lock_names_the_caller() {
-    let cluster = current(Cluster::ready("history-broken", 1).await).await;
+    let cluster = Cluster::ready("history-broken", 1).await;
     lock_with_lease(&cluster, "leased/7".to_owned()).await;
     let session = cluster.client().session(named("a")).await.unwrap();
     let _held = session.lock("deploy").await.unwrap();

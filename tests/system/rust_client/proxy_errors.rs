@@ -121,19 +121,6 @@ async fn a_release_outlasts_a_missing_route() {
 }
 
 #[tokio::test]
-async fn a_large_optional_result_becomes_an_ack_if_the_server_lacks_the_method() {
-    let Some(nginx) = Nginx::find() else { return };
-    let cluster = Cluster::ready("unknown-method", 1).await;
-    let rename = "rewrite /Complete$ /conclave.v1.Queue/Unknown break;";
-    let _process = nginx.start(&(pass_to(&cluster) + rename)).await;
-    let queue = cluster.session(&nginx.client(), TTL).await.queue("q");
-    queue.put("job").await.unwrap();
-    let claim = queue.take().await.unwrap().remove(0);
-    claim.ack_with(vec![b'x'; 40 << 10]).await.unwrap();
-    assert_eq!(stats(&cluster, "q").await["totals"]["done"], 1);
-}
-
-#[tokio::test]
 async fn a_take_keeps_waiting_if_the_claims_of_a_lost_response_have_ended() {
     let Some(nginx) = Nginx::find() else { return };
     let cluster = Cluster::ready("lost-claims", 1).await;

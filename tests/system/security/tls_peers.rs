@@ -1,12 +1,11 @@
-//! Tests which certificates the peer port accepts, and upgrades with one CA for both ports.
+//! Tests which certificates the peer port accepts, and the move from one CA for both ports to two.
 
-use std::{cell::RefCell, fs, io, path::Path, process::Command, rc::Rc};
+use std::{cell::RefCell, fs, io, process::Command, rc::Rc};
 
 use conclave_harness::{
-    Cluster, Directory,
+    Cluster, Directory, binary,
     certificates::{certs, with_arguments},
-    conclave_at,
-    releases::released,
+    conclave,
 };
 use conclave_testkit::eventually;
 use tokio::{
@@ -16,7 +15,6 @@ use tokio::{
 
 use crate::support::{load::Load, members::replace};
 
-const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 const SERVER: &str = "--peer-cert-file server.pem --peer-key-file server-key.pem";
 const MEMBER: &str = "--peer-cert-file peer/member.pem --peer-key-file peer/member-key.pem";
 const CLIENT: &str = "--peer-client-cert-file client.pem --peer-client-key-file client-key.pem";
@@ -29,11 +27,10 @@ struct BehindNat {
 }
 
 impl BehindNat {
-    /// `program` also generates the certificates.
-    fn start(program: &Path, flags: String) -> Self {
+    fn start(flags: String) -> Self {
         let directory = Directory::new("tls-nat");
         let files = directory.path().join("certs");
-        let mut make = conclave_at(program);
+        let mut make = conclave();
         make.arg("certs").arg(&files).args(["--hosts", "127.0.0.1"]);
         assert!(make.output().unwrap().status.success());
         let flags = Rc::new(RefCell::new(flags));
@@ -51,18 +48,18 @@ impl BehindNat {
                 .current_dir(&files)
                 .args(shared.borrow().split_whitespace());
         };
-        let cluster = Cluster::start_programs(directory, &[program; 3], Box::new(environment));
+        let cluster = Cluster::start_in(directory, 3, Box::new(environment));
         for node in 0..3 {
             tokio::spawn(translate(cluster.ports(node).1));
         }
         Self { cluster, flags }
     }
 
-    /// Does a rolling restart with the current binary.
+    /// Does a rolling restart with these flags.
     async fn roll(&mut self, flags: String, load: &Load) {
         self.flags.replace(flags);
         for node in 0..3 {
-            replace(&mut self.cluster, node, Path::new(CURRENT)).await;
+            replace(&mut self.cluster, node, binary()).await;
             load.wait_for_progress(10).await;
         }
     }
@@ -96,16 +93,16 @@ fn flags(others: &[&str], ca_file: &str) -> String {
 
 /// Follows docs/operating/tls.md.
 #[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn a_cluster_with_one_ca_is_upgraded_behind_nat_and_moves_to_a_peer_ca() {
-    let first = released("0.1.1");
-    let mut nat = BehindNat::start(&first, flags(&[SERVER], "ca.pem"));
+#[ignore = ".ci/run failovers"]
+async fn a_cluster_with_one_ca_behind_nat_moves_to_a_peer_ca() {
+    let mut nat = BehindNat::start(flags(&[SERVER], "ca.pem"));
     nat.cluster.leader().await;
     let load = Load::start(&nat.cluster);
-    nat.roll(flags(&[SERVER], "ca.pem"), &load).await;
     nat.logs("--peer-cert-allowed-cn server").await;
     nat.logs(SKIP).await;
 
+    // What `conclave certs` wrote while it had only one CA.
+    fs::remove_dir_all(nat.cluster.directory().join("certs/peer")).unwrap();
     let files = certs(nat.cluster.directory(), &["--hosts", "127.0.0.1"]).await;
     let both = ["ca.pem", "peer/ca.pem"].map(|name| fs::read(files.join(name)).unwrap());
     fs::write(files.join("both.pem"), both.concat()).unwrap();
@@ -123,7 +120,7 @@ async fn a_client_certificate_does_not_open_the_peer_port() {
         (MEMBER, "peer/ca.pem", "not signed by a trusted CA"),
         (SERVER, "ca.pem", "issued to the client `client`"),
     ] {
-        let mut nat = BehindNat::start(Path::new(CURRENT), flags(&[own, SKIP], ca_file));
+        let mut nat = BehindNat::start(flags(&[own, SKIP], ca_file));
         nat.cluster.leader().await;
         nat.cluster.stop(2).await;
         nat.flags.replace(flags(&[own, SKIP, CLIENT], ca_file));
@@ -134,14 +131,14 @@ async fn a_client_certificate_does_not_open_the_peer_port() {
 
 #[tokio::test]
 async fn members_that_all_dial_with_a_client_certificate_are_warned() {
-    let nat = BehindNat::start(Path::new(CURRENT), flags(&[SERVER, CLIENT], "ca.pem"));
+    let nat = BehindNat::start(flags(&[SERVER, CLIENT], "ca.pem"));
     nat.cluster.leader().await;
     nat.logs("the peer CA also signs client certificates").await;
 }
 
 #[tokio::test]
 async fn a_member_certificate_is_rejected_from_another_address() {
-    let nat = BehindNat::start(Path::new(CURRENT), flags(&[MEMBER], "peer/ca.pem"));
+    let nat = BehindNat::start(flags(&[MEMBER], "peer/ca.pem"));
     nat.logs("refused the connection of a peer").await;
     nat.logs("it connects from 127.0.0.2").await;
     assert!(!nat.cluster.log(0).contains("connected to a peer"));

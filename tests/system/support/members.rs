@@ -5,25 +5,23 @@ use std::path::Path;
 use conclave_client::Client;
 use conclave_harness::Cluster;
 use conclave_proto::etcd::etcdserverpb::{
-    HashKvRequest, MoveLeaderRequest, maintenance_client::MaintenanceClient,
+    HashKvRequest, MoveLeaderRequest, RangeRequest, kv_client::KvClient,
+    maintenance_client::MaintenanceClient,
 };
 use conclave_testkit::{eventually, ready};
 use tonic::transport::Channel;
 
-use super::cli::run;
-
-pub const UNFINISHED: &str = "UPGRADE_UNFINISHED";
+pub fn channel(endpoint: &str) -> Channel {
+    let channel = Channel::from_shared(format!("http://{endpoint}")).unwrap();
+    channel.connect_lazy()
+}
 
 pub fn maintenance(endpoint: &str) -> MaintenanceClient<Channel> {
-    let channel = Channel::from_shared(format!("http://{endpoint}")).unwrap();
-    MaintenanceClient::new(channel.connect_lazy())
+    MaintenanceClient::new(channel(endpoint))
 }
 
 /// Returns whether a log line reports a server problem.
 pub fn is_problem(line: &str) -> bool {
-    // A 0.1.0 leader sometimes merges two non-consecutive messages. The follower drops them and
-    // receives the entries again.
-    const BY_0_1_0: &str = "entries out of order";
     let signs = [
         "ERROR",
         "another state",
@@ -32,7 +30,7 @@ pub fn is_problem(line: &str) -> bool {
         "bug:",
         "dropped a",
     ];
-    signs.iter().any(|sign| line.contains(sign)) && !line.contains(BY_0_1_0)
+    signs.iter().any(|sign| line.contains(sign))
 }
 
 pub async fn make_leader(cluster: &Cluster, node: usize) {
@@ -57,12 +55,25 @@ pub async fn make_leader(cluster: &Cluster, node: usize) {
 
 /// Asserts that all servers are running, ready and in the same state.
 pub async fn assert_equal(cluster: &mut Cluster) {
-    let found = cluster.client().kv().get("any").await.unwrap();
+    assert_equal_despite(cluster, |_| false).await;
+}
+
+/// Like [`assert_equal`], but allows the problems whose log lines are expected.
+pub async fn assert_equal_despite(cluster: &mut Cluster, is_expected: fn(&str) -> bool) {
+    // etcd's API, which the servers of every release have.
+    let revision = eventually("a revision", || async {
+        let request = RangeRequest {
+            key: "any".into(),
+            ..RangeRequest::default()
+        };
+        let mut kv = KvClient::new(channel(&cluster.endpoints()[0]));
+        Some(kv.range(request).await.ok()?.into_inner().header?.revision)
+    })
+    .await;
     let mut hashes = Vec::new();
     for (node, endpoint) in cluster.endpoints().iter().enumerate() {
         ready(cluster.ports(node).0).await;
         let hash = eventually("a hash", || async {
-            let revision = found.revision;
             let request = HashKvRequest { revision };
             maintenance(endpoint).hash_kv(request).await.ok()
         });
@@ -72,7 +83,8 @@ pub async fn assert_equal(cluster: &mut Cluster) {
     for node in 0..hashes.len() {
         assert!(cluster.is_running(node), "{}", cluster.log(node));
         let log = cluster.log(node);
-        let complaints: Vec<_> = log.lines().filter(|line| is_problem(line)).collect();
+        let is_complaint = |line: &&str| is_problem(line) && !is_expected(line);
+        let complaints = Vec::from_iter(log.lines().filter(is_complaint));
         assert!(complaints.is_empty(), "n{node}: {complaints:#?}");
     }
 }
@@ -91,10 +103,12 @@ pub async fn replace_with(cluster: &mut Cluster, node: usize, program: &Path, fl
     ready(cluster.ports(node).0).await;
 }
 
-/// Waits for the apply version that has a history.
-pub async fn recording(cluster: Cluster) -> Cluster {
-    let is_recording =
-        || async { (run(&cluster, "queue create probe --fair").await.code == 0).then_some(()) };
-    eventually("the new apply version", is_recording).await;
-    cluster
+/// Waits until a server has this apply version in force.
+pub async fn reach_version(cluster: &Cluster, node: usize, version: u32) {
+    let client = Client::connect([&cluster.endpoints()[node]]).unwrap();
+    eventually(&format!("apply version {version}"), || async {
+        let status = client.status().await.remove(0).status.ok()?;
+        (status.apply_version == version).then_some(())
+    })
+    .await;
 }

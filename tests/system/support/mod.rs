@@ -9,6 +9,7 @@ pub mod leaders;
 pub mod load;
 pub mod members;
 pub mod queues;
+pub mod refusals;
 pub mod silencer;
 pub mod snapshots;
 pub mod timestamps;

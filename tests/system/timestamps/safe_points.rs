@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use conclave_client::Client;
-use conclave_harness::{Cluster, Directory, releases::released};
+use conclave_harness::Cluster;
 use conclave_testkit::eventually;
 use futures_util::FutureExt as _;
 
@@ -159,30 +159,4 @@ async fn the_pin_of_an_abandoned_call_moves_and_does_not_keep_its_session_open()
     .await;
     drop(gc);
     eventually("no pin", || async { pin().await.is_none().then_some(()) }).await;
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn a_server_of_0_1_4_is_reported_as_too_old() {
-    let (directory, old) = (Directory::new("safe-point-old"), released("0.1.4"));
-    let cluster = Cluster::start_programs(directory, &[&old], Box::new(|_, _| ()));
-    let session = cluster.session(&cluster.client(), LONG).await;
-    let rejected = session
-        .safe_point("db")
-        .pin()
-        .await
-        .unwrap_err()
-        .to_string();
-    assert!(rejected.starts_with("UPGRADE_UNFINISHED"), "{rejected}");
-    let (hold, release) = (hold(5, "1h"), "safe-point db --release a");
-    for line in [
-        "raise 5",
-        "safe-point",
-        "safe-point db",
-        ADVANCE,
-        &hold,
-        release,
-    ] {
-        fails(&cluster, line, 1, "UPGRADE_UNFINISHED").await;
-    }
 }

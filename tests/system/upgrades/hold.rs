@@ -1,42 +1,56 @@
-//! Tests that repairs during a held upgrade keep the way back, or say that they end it.
+//! Tests which data `--hold-upgrade` accepts, and that repairs during a held upgrade keep the way
+//! back, or say that they end it.
 
-use std::{fs, process::Command};
+use std::fs;
 
 use conclave_client::{Client, Put};
 use conclave_harness::{
-    Cluster, Directory,
-    releases::{APPLY_VERSION, released},
+    Cluster,
+    releases::{APPLY_VERSION, LAST_APPLY_VERSION, LAST_RELEASE, UPGRADE_SWITCHES, released},
 };
 use conclave_testkit::{eventually, in_repository, ready};
 
-use crate::support::{fixtures::unpacked, members::replace, snapshots::fill};
+use crate::support::{
+    cli::{ok, run},
+    fixtures::{FIXTURE_MEMBER, restored_from, unpacked, with_data_of},
+    members::{reach_version, replace},
+    refusals::assert_start_is_refused,
+};
 
-const HOLD: &[&str] = &["--hold-upgrade"];
+const HOLD: &str = "--hold-upgrade";
+const FORCE: &str = "--force-new-cluster";
 const SWITCHED: &str = "the cluster has switched to a new apply version";
-
-fn fixture(release: &str) -> Directory {
-    let fixtures = in_repository("tests/released");
-    unpacked(&fixtures.join(release))
-}
+/// What a server says if the hold cannot keep its data at their apply version.
+const REFUSAL: [&str; 2] = [HOLD, "0.1.7"];
 
 /// Restores a release's snapshot into three members. Those in `holders` hold the upgrade.
 async fn restored(release: &str, holders: &[usize]) -> Cluster {
-    let mut cluster = Cluster::ready("hold", 3).await;
-    let saved = cluster.directory().join("saved");
-    fs::copy(fixture(release).path().join("snapshot"), saved).unwrap();
-    (0..3).for_each(|node| cluster.kill(node));
+    let mut cluster = restored_from(release, 3).await;
     for node in 0..3 {
-        let members = format!("--initial-cluster {}", cluster.initial_cluster());
-        fill(&cluster, node, &members).await;
-        cluster.spawn_with(node, if holders.contains(&node) { HOLD } else { &[] });
+        cluster.spawn_with(node, holders.contains(&node).then_some(HOLD).as_slice());
     }
     cluster
 }
 
+/// One member with a release's data, for a forced start.
+fn survivor(release: &str) -> Cluster {
+    let cluster = with_data_of(release);
+    // The member's record has its old name and address.
+    fs::remove_file(cluster.data_dir(0).join("members.json")).unwrap();
+    cluster
+}
+
+/// Starts one member on the last release's data, with `--force-new-cluster` and the hold.
+fn forced() -> Cluster {
+    let mut cluster = survivor(LAST_RELEASE);
+    cluster.spawn_with(0, &[FORCE, HOLD]);
+    cluster
+}
+
 /// The apply version in force, once every member has said which it accepts.
-async fn settled_version(cluster: &Cluster, node: usize) -> u32 {
-    ready(cluster.ports(node).0).await;
-    let client = Client::connect([&cluster.endpoints()[node]]).unwrap();
+async fn settled_version(cluster: &Cluster) -> u32 {
+    ready(cluster.ports(0).0).await;
+    let client = Client::connect([&cluster.endpoints()[0]]).unwrap();
     eventually("the members' versions", || async {
         let status = client.status().await.remove(0).status.ok()?;
         let lowest = status.members.iter().map(|it| it.apply_version_max).min();
@@ -46,56 +60,77 @@ async fn settled_version(cluster: &Cluster, node: usize) -> u32 {
 }
 
 #[tokio::test]
+async fn data_that_cannot_keep_its_version_is_refused_and_left_unchanged() {
+    let flags = [&FIXTURE_MEMBER[..], &[HOLD]].concat();
+    for release in ["0.1.0", "0.1.2", "0.1.6"] {
+        let mut cluster = with_data_of(release);
+        assert_start_is_refused(&mut cluster, 0, &flags, &REFUSAL).await;
+    }
+}
+
+#[tokio::test]
+async fn a_repair_of_such_data_is_refused_with_the_hold_and_upgrades_it_without() {
+    for (mut cluster, flags) in [
+        (survivor("0.1.6"), &[FORCE][..]),
+        (restored_from("0.1.6", 1).await, &[]),
+    ] {
+        assert_start_is_refused(&mut cluster, 0, &[flags, &[HOLD]].concat(), &REFUSAL).await;
+        cluster.spawn_with(0, flags);
+        assert_eq!(settled_version(&cluster).await, APPLY_VERSION);
+        assert_eq!(ok(&cluster, "counter get first/counter").await, "7\n");
+    }
+}
+
+#[tokio::test]
+async fn a_restore_says_if_it_changes_the_apply_version() {
+    let fixture = unpacked(&in_repository("tests/released/0.1.1"));
+    let restored = fixture.run("snapshot restore snapshot").await;
+    assert!(
+        restored.stderr.contains("upgrades this data"),
+        "{restored:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_new_cluster_with_the_hold_has_the_version_of_the_last_release() {
+    let cluster = Cluster::start_with("hold-new", 3, &[HOLD]);
+    assert_eq!(settled_version(&cluster).await, LAST_APPLY_VERSION);
+    ok(&cluster, "queue put q job").await;
+    assert_eq!(ok(&cluster, "queue work q --drain -- cat").await, "job");
+}
+
+#[tokio::test]
 async fn a_restore_keeps_the_apply_version_while_any_member_holds_the_upgrade() {
-    let cluster = restored("0.1.2", &[2]).await;
-    assert_eq!(settled_version(&cluster, 0).await, 5);
-    let status = cluster.own_directory().run("snapshot status saved -o json");
-    assert_eq!(status.await.json()["apply_version"], 5);
+    let cluster = restored(LAST_RELEASE, &[2]).await;
+    assert_eq!(settled_version(&cluster).await, LAST_APPLY_VERSION);
     assert!(!cluster.log(0).contains(SWITCHED));
 }
 
 #[tokio::test]
 #[ignore = ".ci/run disks"]
-async fn a_restore_without_the_hold_finishes_the_upgrade() {
-    let cluster = restored("0.1.2", &[]).await;
-    assert_eq!(settled_version(&cluster, 0).await, APPLY_VERSION);
-    assert!(cluster.log(0).contains(SWITCHED), "{}", cluster.log(0));
+async fn a_restore_without_the_hold_finishes_the_upgrade_and_logs_that_once() {
+    let mut cluster = restored("0.1.2", &[]).await;
+    let status = cluster.own_directory().run("snapshot status saved -o json");
+    assert_eq!(status.await.json()["apply_version"], 5);
+    assert_eq!(settled_version(&cluster).await, APPLY_VERSION);
+    let switches = |cluster: &Cluster| cluster.log(0).matches(SWITCHED).count();
+    let logged = switches(&cluster);
+    assert!(logged > 0, "{}", cluster.log(0));
+    assert_eq!(cluster.stop(0).await, 0);
+    cluster.spawn(0);
+    assert_eq!(settled_version(&cluster).await, APPLY_VERSION);
+    assert_eq!(switches(&cluster), logged);
 }
 
 #[tokio::test]
-async fn data_that_cannot_keep_its_version_is_not_upgraded_silently() {
-    let restored = fixture("0.1.1").run("snapshot restore snapshot").await;
-    assert!(
-        restored.stderr.contains("upgrades this data"),
-        "{restored:?}"
-    );
-    let mut cluster = forced("0.1.1");
-    assert_eq!(cluster.ended(0).await, 1);
-    assert!(cluster.log(0).contains("would finish the upgrade"));
-}
-
-/// Starts one member on a release's data, with `--force-new-cluster` and the hold.
-fn forced(release: &str) -> Cluster {
-    let directory = fixture(release);
-    let path = directory.path();
-    fs::rename(path.join("data"), path.join("n0.conclave")).unwrap();
-    // The member's record has its old name and address.
-    fs::remove_file(path.join("n0.conclave/members.json")).unwrap();
-    let flags = |_, command: &mut Command| {
-        command.args(["--force-new-cluster", "--hold-upgrade"]);
-    };
-    Cluster::start_in(directory, 1, Box::new(flags))
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn the_old_release_takes_over_after_a_repair_with_the_hold() {
-    for (mut cluster, size) in [(restored("0.1.2", &[0]).await, 3), (forced("0.1.2"), 1)] {
-        settled_version(&cluster, 0).await;
+#[ignore = ".ci/run upgrades"]
+async fn the_last_release_takes_over_after_a_repair_with_the_hold() {
+    for (mut cluster, size) in [(restored(LAST_RELEASE, &[0]).await, 3), (forced(), 1)] {
+        settled_version(&cluster).await;
         let put = Put::new("repaired", "yes");
         cluster.client().kv().put(put).await.unwrap();
         for node in 0..size {
-            replace(&mut cluster, node, &released("0.1.2")).await;
+            replace(&mut cluster, node, &released(LAST_RELEASE)).await;
             assert!(!cluster.log(node).contains("skipped a checkpoint"));
         }
         let found = cluster.client().kv().get("repaired").await.unwrap();
@@ -105,36 +140,31 @@ async fn the_old_release_takes_over_after_a_repair_with_the_hold() {
 
 #[tokio::test]
 async fn a_forced_start_keeps_the_apply_version_until_the_hold_ends() {
-    let mut cluster = forced("0.1.2");
-    assert_eq!(settled_version(&cluster, 0).await, 5);
-    for _ in 0..2 {
-        assert_eq!(cluster.stop(0).await, 0);
-        cluster.spawn_with(0, &["--hold-upgrade=false"]);
-        let is_finished =
-            async || (settled_version(&cluster, 0).await == APPLY_VERSION).then_some(());
-        eventually("the switch", is_finished).await;
-        assert_eq!(cluster.log(0).matches(SWITCHED).count(), 1);
-    }
+    let mut cluster = forced();
+    assert_eq!(settled_version(&cluster).await, LAST_APPLY_VERSION);
+    assert_eq!(cluster.stop(0).await, 0);
+    cluster.spawn(0);
+    reach_version(&cluster, 0, APPLY_VERSION).await;
+    assert_eq!(cluster.log(0).contains(SWITCHED), UPGRADE_SWITCHES);
 }
 
 #[tokio::test]
 #[ignore = ".ci/run disks"]
-async fn removing_the_only_holder_says_that_it_finishes_the_upgrade() {
-    let mut cluster = restored("0.1.2", &[1, 2]).await;
-    settled_version(&cluster, 0).await;
-    for (node, is_last) in [(2, false), (1, true)] {
+async fn removing_the_only_holder_warns_if_that_finishes_an_upgrade() {
+    let mut cluster = restored(LAST_RELEASE, &[1, 2]).await;
+    settled_version(&cluster).await;
+    for (node, finishes) in [(2, false), (1, UPGRADE_SWITCHES)] {
         let removed = eventually("a removal", || async {
-            let removed = cluster.run(["member", "remove", &format!("n{node}")]).await;
+            let removed = run(&cluster, &format!("member remove n{node}")).await;
             (removed.code == 0).then_some(removed)
         });
         let warning = removed.await.stderr;
-        assert_eq!(warning.contains("finishes the upgrade"), is_last);
+        assert_eq!(warning.contains("finishes the upgrade"), finishes);
         assert_eq!(cluster.ended(node).await, 0);
     }
-    assert_eq!(settled_version(&cluster, 0).await, APPLY_VERSION);
+    assert_eq!(settled_version(&cluster).await, APPLY_VERSION);
     let log = cluster.log(0);
-    assert!(
-        log.contains(SWITCHED) && log.contains("removing the only member"),
-        "{log}"
-    );
+    for text in [SWITCHED, "removing the only member"] {
+        assert_eq!(log.contains(text), UPGRADE_SWITCHES, "{log}");
+    }
 }

@@ -1,9 +1,8 @@
-//! Tests clusters that mix a released version with the current one, as during an upgrade.
+//! Tests clusters that mix the last release with the current code, as during an upgrade.
 //!
-//! `.ci/released` builds the released binaries that these tests need.
+//! `.ci/released` builds the released binary that these tests need.
 
 use std::{
-    path::Path,
     process::Command,
     sync::{
         Arc,
@@ -12,23 +11,19 @@ use std::{
     time::Duration,
 };
 
-use conclave_client::{Client, Delete, Get, KeyRange, LockGuard, Op, Put, Txn};
+use conclave_client::{Client, Delete, Get, KeyRange, Op, Put, Txn};
 use conclave_harness::{
-    Cluster, Directory,
-    releases::{APPLY_VERSION, OLDER_RELEASES, recent_releases, released},
+    Cluster, Directory, binary,
+    releases::{APPLY_VERSION, LAST_APPLY_VERSION, LAST_RELEASE, UPGRADE_SWITCHES, released},
 };
-use conclave_testkit::{TIMEOUT, eventually};
+use conclave_testkit::eventually;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    cli::{fails, run},
-    client::{reason, revision},
     load::Load,
-    members::{UNFINISHED, assert_equal, make_leader, replace},
+    members::{assert_equal, make_leader, reach_version, replace},
 };
-
-const CURRENT: &str = env!("CARGO_BIN_EXE_conclave");
 
 /// Makes checkpoints frequent. Members also compare their states every 128 entries.
 const FLAGS: [&str; 2] = ["--snapshot-count", "200"];
@@ -102,7 +97,7 @@ async fn write(writer: usize, client: Client, stop: Arc<AtomicBool>, written: Ar
             return;
         }
         let value = number.to_string();
-        // Deliberately not in key order: how this is stored depends on the version.
+        // Deliberately not in key order, since all members must store them in the same one.
         let mut changes: Vec<Op> = vec![
             Put::new(key("b"), value.clone()).into(),
             Put::new(key("a"), value.clone()).into(),
@@ -123,22 +118,8 @@ async fn write(writer: usize, client: Client, stop: Arc<AtomicBool>, written: Ar
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn servers_of_recent_releases_and_current_ones_have_equal_states() {
-    for (version, _) in recent_releases() {
-        run_mixed(&released(version)).await;
-    }
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn servers_of_older_releases_and_current_ones_have_equal_states() {
-    for (version, _) in OLDER_RELEASES {
-        run_mixed(&released(version)).await;
-    }
-}
-
-async fn run_mixed(released: &Path) {
-    let current = Path::new(CURRENT);
+async fn servers_of_the_last_release_and_current_ones_have_equal_states() {
+    let (released, current) = (&*released(LAST_RELEASE), binary());
     let flags = Box::new(|_, command: &mut Command| {
         command.args(FLAGS);
     });
@@ -167,22 +148,8 @@ const HOLDS: usize = 1;
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn a_rolling_upgrade_from_a_recent_release_loses_no_data_and_can_be_undone() {
-    for release in recent_releases() {
-        roll(release).await;
-    }
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn a_rolling_upgrade_from_an_older_release_loses_no_data_and_can_be_undone() {
-    for release in &OLDER_RELEASES[1..] {
-        roll(*release).await;
-    }
-}
-
-async fn roll((version, apply_version): (&str, u32)) {
-    let (released, current) = (&*released(version), Path::new(CURRENT));
+async fn a_rolling_upgrade_loses_no_data_and_can_be_undone() {
+    let (released, current) = (&*released(LAST_RELEASE), binary());
     let holds = Arc::new(AtomicBool::new(false));
     let flags = {
         let holds = Arc::clone(&holds);
@@ -195,6 +162,7 @@ async fn roll((version, apply_version): (&str, u32)) {
     };
     let directory = Directory::new("upgrade");
     let mut cluster = Cluster::start_programs(directory, &[released; 3], flags);
+    reach_version(&cluster, HOLDS, LAST_APPLY_VERSION).await;
     let work = Work::start(&cluster);
     work.wait_for_progress().await;
 
@@ -202,13 +170,11 @@ async fn roll((version, apply_version): (&str, u32)) {
     // Upgrade, downgrade, and upgrade again.
     for program in [current, released, current] {
         for node in 0..3 {
-            // The released version may not know the flag.
-            if program == released && node == HOLDS {
-                continue;
-            }
             replace(&mut cluster, node, program).await;
             work.wait_for_progress().await;
         }
+        let in_force = &status_at(&cluster, 0).await["apply_version"];
+        assert_eq!(*in_force, LAST_APPLY_VERSION);
     }
 
     holds.store(false, Ordering::Relaxed);
@@ -217,12 +183,8 @@ async fn roll((version, apply_version): (&str, u32)) {
     work.stop_and_check(&cluster).await;
     assert_equal(&mut cluster).await;
 
-    let is_finished = async || {
-        let in_force = status_at(&cluster, 0).await["apply_version"].take();
-        (in_force == APPLY_VERSION).then_some(())
-    };
-    eventually("the upgrade is finished", is_finished).await;
-    if apply_version == APPLY_VERSION {
+    reach_version(&cluster, 0, APPLY_VERSION).await;
+    if !UPGRADE_SWITCHES {
         // Without a switch, the way back stays open.
         replace(&mut cluster, 0, released).await;
         return assert_equal(&mut cluster).await;
@@ -254,23 +216,9 @@ async fn status_at(cluster: &Cluster, node: usize) -> Value {
 
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
-async fn status_names_recent_releases() {
-    for release in recent_releases() {
-        check_status(release).await;
-    }
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn status_names_older_releases() {
-    for release in OLDER_RELEASES {
-        check_status(release).await;
-    }
-}
-
-async fn check_status((version, apply_version): (&str, u32)) {
+async fn status_names_the_release_of_each_member() {
     const VERSION: &str = env!("CARGO_PKG_VERSION");
-    let (released, current) = (released(version), Path::new(CURRENT));
+    let (released, current) = (released(LAST_RELEASE), binary());
     let directory = Directory::new("upgrade-status");
     let mut cluster = Cluster::start_programs(
         directory,
@@ -288,23 +236,16 @@ async fn check_status((version, apply_version): (&str, u32)) {
         })
         .await
     };
-    assert_eq!(shows(&cluster, version).await, u64::from(apply_version));
+    assert_eq!(
+        shows(&cluster, LAST_RELEASE).await,
+        u64::from(LAST_APPLY_VERSION)
+    );
     let table = cluster.run(["status"]).await;
     let row = Vec::from_iter(table.stdout.lines().nth(1).unwrap().split_whitespace());
-    let number = apply_version.to_string();
-    let in_force = if apply_version < 6 { "-" } else { &number };
-    assert_eq!(row[8..], [version, in_force], "{table:?}");
-    let note = format!("with apply version {apply_version} in force: n0 runs {version} and");
+    let in_force = LAST_APPLY_VERSION.to_string();
+    assert_eq!(row[8..], [LAST_RELEASE, &in_force], "{table:?}");
+    let note = format!("with apply version {in_force} in force: n0 runs {LAST_RELEASE} and");
     assert!(table.stderr.contains(&note), "{table:?}");
-    let alone = cluster
-        .run(["status", "--endpoints", &cluster.endpoints()[0]])
-        .await;
-    let shown = if apply_version < 6 {
-        "<=0.1.2"
-    } else {
-        version
-    };
-    assert!(alone.stdout.contains(shown), "{alone:?}");
 
     replace(&mut cluster, 0, current).await;
     shows(&cluster, VERSION).await;
@@ -313,113 +254,4 @@ async fn check_status((version, apply_version): (&str, u32)) {
         table.stderr.is_empty().then_some(())
     })
     .await;
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn a_lost_member_of_the_release_is_replaced_once_the_others_are_upgraded() {
-    let released = &*released("0.1.0");
-    let directory = Directory::new("upgrade-lost");
-    let mut cluster = Cluster::start_programs(directory, &[released; 3], Box::new(|_, _| ()));
-    let id = eventually("three members that have served", || async {
-        let all = cluster.client().members().list().await.ok()?;
-        all.iter().all(|it| !it.name.is_empty()).then_some(())?;
-        Some(all.iter().find(|it| it.name == "n2")?.id)
-    })
-    .await;
-    cluster.kill(2);
-    replace(&mut cluster, 0, Path::new(CURRENT)).await;
-    let members = Client::connect(&cluster.endpoints()[..1])
-        .unwrap()
-        .members();
-    let early = members.remove(id).await.unwrap_err().to_string();
-    assert!(early.contains("upgrade not finished"), "{early}");
-    replace(&mut cluster, 1, Path::new(CURRENT)).await;
-    members.remove(id).await.unwrap();
-    std::fs::remove_dir_all(cluster.data_dir(2)).unwrap();
-    cluster.install(2, Path::new(CURRENT));
-    cluster.join(2).await;
-    cluster.kill(0);
-    cluster.client().timestamp().await.unwrap();
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn a_member_that_never_started_does_not_hold_the_upgrade_back() {
-    let released = &*released("0.1.1");
-    let directory = Directory::new("upgrade-vacant");
-    let mut cluster = Cluster::start_programs(directory, &[released], Box::new(|_, _| ()));
-    let url = format!("http://127.0.0.1:{}", conclave_testkit::free_ports(1)[0]);
-    eventually("a vacant seat", || async {
-        let add = ["member", "add", "late", "--peer-urls", &url];
-        (cluster.run(add).await.code == 0).then_some(())
-    })
-    .await;
-    replace(&mut cluster, 0, Path::new(CURRENT)).await;
-    eventually("the new apply version", || async {
-        let limit = ["queue", "create", "q", "--concurrency", "1"];
-        (cluster.run(limit).await.code == 0).then_some(())
-    })
-    .await;
-}
-
-/// Asserts that a server rejects shared locks, sets and barriers. It is made the leader, since
-/// clients move there. Returns its client, and an exclusive lock with this name.
-async fn assert_rejects_sharing(cluster: &Cluster, node: usize, name: &str) -> (Client, LockGuard) {
-    make_leader(cluster, node).await;
-    let client = Client::connect([&cluster.endpoints()[node]]).unwrap();
-    let session = cluster.session(&client, 4 * TIMEOUT).await;
-    let held = session.lock(name).await.unwrap();
-    let before = revision(cluster).await;
-    assert_eq!(reason(session.lock("a").shared().await), UNFINISHED);
-    assert_eq!(reason(session.lock("a").limit(2).await), UNFINISHED);
-    assert_eq!(reason(session.lock("a").with("b").await), UNFINISHED);
-    assert_eq!(reason(session.barrier("b", 1).wait().await), UNFINISHED);
-    assert_eq!(reason(held.downgrade().await), UNFINISHED);
-    assert_eq!(revision(cluster).await, before);
-    fails(cluster, "lock a --shared -- true", 1, UNFINISHED).await;
-    (client, held)
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn shared_locks_and_barriers_wait_for_the_last_member() {
-    let current = Path::new(CURRENT);
-    let programs = [&*released("0.1.1"), current, current];
-    let directory = Directory::new("upgrade-locks");
-    let mut cluster = Cluster::start_programs(directory, &programs, Box::new(|_, _| ()));
-    let (old, of_old) = assert_rejects_sharing(&cluster, 0, "old").await;
-    assert_eq!(reason(old.deadlocks().await), UNFINISHED);
-    assert_eq!(reason(old.barriers().await), UNFINISHED);
-    // With a waiter, `conclave locks` also asks for deadlocks.
-    let waiter = tokio::spawn(of_old.session().lock("old").owner("next").into_future());
-    let line = format!("locks -o json --endpoints {}", cluster.endpoints()[0]);
-    let listed = eventually("a list from the old server", || async {
-        let listed = run(&cluster, &line).await.json();
-        (listed["locks"][0]["waiters_total"] == 1).then_some(listed)
-    });
-    assert_eq!(listed.await.get("deadlocks"), None);
-
-    // Only a new server rejects `allow_shared`. An old one ignores it, which is safe while no lock
-    // can be shared.
-    let (new, held) = assert_rejects_sharing(&cluster, 1, "db").await;
-    let kv = new.kv().guarded_shared("db", held.token());
-    let counter = held.session().counter("c");
-    let counter = counter.guarded_shared("db", held.token());
-    assert_eq!(reason(kv.put(Put::new("k", "")).await), UNFINISHED);
-    assert_eq!(reason(counter.add(1).await), UNFINISHED);
-
-    replace(&mut cluster, 0, current).await;
-    let downgraded = || async { held.downgrade().await.ok() };
-    eventually("the new apply version", downgraded).await;
-    let session = of_old.session();
-    let set = session.lock("db").shared().with("a").try_now();
-    let _set = set.await.unwrap();
-    session.barrier("b", 1).wait().await.unwrap();
-    kv.put(Put::new("k", "")).await.unwrap();
-    assert_eq!(counter.add(1).await.unwrap(), 1);
-    of_old.release().await.unwrap();
-    let granted = tokio::time::timeout(TIMEOUT, waiter).await;
-    let _granted = granted.unwrap().unwrap().unwrap();
-    assert_equal(&mut cluster).await;
 }

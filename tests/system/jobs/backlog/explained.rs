@@ -33,7 +33,7 @@ async fn status(cluster: &Cluster) -> Value {
 }
 
 /// Returns the leader's status once it has a notice of this kind.
-pub(super) async fn await_notice(cluster: &Cluster, kind: &str) -> Value {
+async fn await_notice(cluster: &Cluster, kind: &str) -> Value {
     eventually(kind, async || {
         let status = status(cluster).await;
         let has_it = status["space_notices"]

@@ -3,7 +3,10 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use conclave_harness::{Cluster, binary, releases::released};
+use conclave_harness::{
+    Cluster, binary,
+    releases::{LAST_RELEASE, released},
+};
 use conclave_testkit::{http_get, ready, within};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -255,26 +258,10 @@ async fn two_clusters_with_several_voters_go_on_but_are_reported() {
 }
 
 #[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn servers_of_0_1_5_that_are_split_fail_the_check_and_stop_once_upgraded() {
-    let mut cluster = servers("identity-split", 2);
-    (0..2).for_each(|node| cluster.install(node, &released("0.1.5")));
-    start_alone(&mut cluster, 0).await;
-    cluster.kill(0);
-    copy(&cluster.data_dir(0), &cluster.data_dir(1));
-    start_all(&mut cluster, 2, "").await;
-    assert_split(&cluster).await;
-    cluster.kill(0);
-    cluster.install(0, binary());
-    start(&mut cluster, 0, 2, "");
-    logs(&cluster, 0, "another cluster with the same ID").await;
-}
-
-#[tokio::test]
-#[ignore = ".ci/run older_upgrades"]
-async fn servers_of_0_1_5_and_current_ones_found_and_replace_each_other() {
+#[ignore = ".ci/run upgrades"]
+async fn servers_of_the_last_release_and_current_ones_found_and_replace_each_other() {
     let mut cluster = servers("identity-mixed", 3);
-    (0..2).for_each(|node| cluster.install(node, &released("0.1.5")));
+    (0..2).for_each(|node| cluster.install(node, &released(LAST_RELEASE)));
     start_all(&mut cluster, 3, "").await;
     put(&cluster).await;
     for node in [2, 0, 1] {

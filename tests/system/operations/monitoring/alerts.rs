@@ -4,7 +4,7 @@ use std::{fs, process::Command, time::Duration};
 
 use conclave_harness::{
     Cluster, Directory, binary,
-    releases::{APPLY_VERSION, RELEASE_BEFORE_SWITCH, released},
+    releases::{APPLY_VERSION, LAST_APPLY_VERSION, LAST_RELEASE, released},
 };
 use conclave_testkit::{eventually, free_ports, http_get, in_repository, lacks};
 use serde_json::json;
@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::{ALERTS, has_data, issuer_flag, prometheus, query};
 use crate::support::{
     cli::ok,
-    members::{recording, replace_with},
+    members::{reach_version, replace_with},
     users::add_users,
 };
 
@@ -107,9 +107,9 @@ async fn no_alert_fires_while_a_busy_cluster_with_users_is_upgraded() {
     let flags = Box::new(|_, command: &mut Command| {
         command.arg("--bcrypt-cost=4");
     });
-    let old = &*released(RELEASE_BEFORE_SWITCH.0);
-    let cluster = Cluster::start_programs(Directory::new("alerts-upgrade"), &[old; 3], flags);
-    let mut cluster = recording(cluster).await;
+    let old = &*released(LAST_RELEASE);
+    let mut cluster = Cluster::start_programs(Directory::new("alerts-upgrade"), &[old; 3], flags);
+    reach_version(&cluster, 0, LAST_APPLY_VERSION).await;
     add_users(&cluster).await;
     let _load = ["lock", "election", "queue"].map(|what| {
         let line = format!("bench {what} --clients 8 --seconds 900 --user root:pw");

@@ -13,7 +13,6 @@ use tokio::{
 use crate::support::{
     cli::{ok, run},
     client::named,
-    members::recording,
     users::add_users,
 };
 
@@ -29,7 +28,7 @@ async fn reaches(cluster: &Cluster, metric: &str, is_expected: fn(u64) -> bool) 
 
 #[tokio::test]
 async fn held_locks_and_elections_are_counted_without_waiters_slots_and_keys() {
-    let cluster = recording(Cluster::ready("metrics-held", 1).await).await;
+    let cluster = Cluster::ready("metrics-held", 1).await;
     let _running = [
         "elect e a",
         "elect e b",
@@ -59,7 +58,7 @@ async fn held_locks_and_elections_are_counted_without_waiters_slots_and_keys() {
 
 #[tokio::test]
 async fn a_small_queue_in_trouble_is_reported_beside_fifty_larger_ones() {
-    let cluster = recording(Cluster::ready("metrics-trouble", 1).await).await;
+    let cluster = Cluster::ready("metrics-trouble", 1).await;
     let session = cluster.client().session(named("a")).await.unwrap();
     for number in 0..50 {
         session
@@ -97,7 +96,8 @@ async fn relay_slowly(client: TcpStream, server: String, delay_ms: u64) -> io::R
 
 /// A member with users, and an endpoint that delays its responses.
 async fn slow_member(name: &str, delay_ms: u64) -> (Cluster, String) {
-    let cluster = recording(Cluster::start_with(name, 1, &["--bcrypt-cost=4"])).await;
+    let cluster = Cluster::start_with(name, 1, &["--bcrypt-cost=4"]);
+    cluster.leader().await;
     add_users(&cluster).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (slow, server) = (

@@ -1,9 +1,9 @@
 //! A holder keeps its lock while its issuer is in trouble, or while the leader rejects its token.
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{fs, process::Command, time::Duration};
 
 use conclave_client::{Client, Lease, LockGuard, Put, Watch};
-use conclave_harness::{Cluster, Directory, binary, releases::released};
+use conclave_harness::{Cluster, Directory};
 use conclave_testkit::{eventually, ready, soon};
 use serde_json::json;
 use tokio::time::sleep;
@@ -142,12 +142,8 @@ async fn a_holder_outlasts_an_issuer_that_briefly_lists_no_keys() {
     holder.guard.release().await.unwrap();
 }
 
-/// Starts three members, of which n1 leads. n0 runs `program`, and `change` adjusts its command.
-async fn with_odd_member(
-    name: &str,
-    program: &Path,
-    change: impl Fn(&mut Command) + 'static,
-) -> (Cluster, Issuer) {
+/// Starts three members, of which n1 leads. `change` adjusts the command of n0.
+async fn with_odd_member(name: &str, change: impl Fn(&mut Command) + 'static) -> (Cluster, Issuer) {
     let directory = Directory::new(name);
     let issuer = Issuer::start(directory.path()).await;
     let setting = issuer.setting("k8s");
@@ -158,8 +154,7 @@ async fn with_odd_member(
             change(command);
         }
     };
-    let programs = [program, binary(), binary()];
-    let cluster = Cluster::start_programs(directory, &programs, Box::new(environment));
+    let cluster = Cluster::start_in(directory, 3, Box::new(environment));
     make_leader(&cluster, 1).await;
     add_users(&cluster, &["k8s:web"]).await;
     (cluster, issuer)
@@ -203,7 +198,7 @@ async fn holders_outlast_n0(cluster: &Cluster, issuer: &Issuer, reason: &str, ca
 
 #[tokio::test]
 async fn holders_outlast_a_leader_without_the_issuer() {
-    let (cluster, issuer) = with_odd_member("issuers-unset", binary(), |command| {
+    let (cluster, issuer) = with_odd_member("issuers-unset", |command| {
         command.env_remove(VARIABLE);
     })
     .await;
@@ -225,7 +220,7 @@ async fn holders_outlast_a_leader_without_the_issuer() {
 #[ignore = ".ci/run failovers"]
 async fn holders_outlast_a_leader_without_keys() {
     // Without the CA file, n0 does not trust the issuer's certificate.
-    let (cluster, issuer) = with_odd_member("issuers-keyless", binary(), |command| {
+    let (cluster, issuer) = with_odd_member("issuers-keyless", |command| {
         let (_, setting) = command
             .get_envs()
             .find(|(name, _)| *name == VARIABLE)
@@ -242,11 +237,4 @@ async fn holders_outlast_a_leader_without_keys() {
     .await;
     holders_outlast_n0(&cluster, &issuer, NOT_LEADER, "trusted CA").await;
     assert_eq!(cluster.metric(0, FETCHED).await, 0);
-}
-
-#[tokio::test]
-#[ignore = ".ci/run upgrades"]
-async fn holders_outlast_a_leader_that_is_too_old_for_issuers() {
-    let (cluster, issuer) = with_odd_member("issuers-old", &released("0.1.6"), |_| ()).await;
-    holders_outlast_n0(&cluster, &issuer, LOGIN_OVER, "").await;
 }
