@@ -166,6 +166,7 @@ mod operations {
 mod upgrades {
     mod hold;
     mod mixed_clusters;
+    mod refused_release;
     mod released_cli;
     mod stored_data;
 }
