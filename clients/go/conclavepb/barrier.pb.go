@@ -38,8 +38,7 @@ type WaitBarrierRequest struct {
 	// early. Absent: no limit. 0: succeed only as the last party.
 	WaitMs *uint64 `protobuf:"varint,5,opt,name=wait_ms,json=waitMs,proto3,oneof" json:"wait_ms,omitempty"`
 	// This party's name, at most 256 bytes; empty: none. It replaces a waiting party of the same name,
-	// whose wait fails with CANCELLED, so that a restarted process counts once. Needs apply version 6.
-	// Older members drop this field from a unary call: use JSON, or `Barrier/Wait@6` on a channel.
+	// whose wait fails with CANCELLED, so that a restarted process counts once.
 	Party         string `protobuf:"bytes,6,opt,name=party,proto3" json:"party,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

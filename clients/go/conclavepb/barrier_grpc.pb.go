@@ -29,8 +29,6 @@ const (
 //
 // Reusable barriers: a number of parties wait, and are released together when the last one arrives.
 // A barrier exists only while parties wait at it, and is not visible through the etcd API.
-//
-// Until all members of a cluster are upgraded, Wait fails with UPGRADE_UNFINISHED.
 type BarrierClient interface {
 	// Waits until `parties` requests wait, including this one. A request that times out, is withdrawn
 	// or loses its session leaves, and the others continue to wait. In a session, dropping the call
@@ -74,8 +72,6 @@ func (c *barrierClient) List(ctx context.Context, in *ListBarriersRequest, opts 
 //
 // Reusable barriers: a number of parties wait, and are released together when the last one arrives.
 // A barrier exists only while parties wait at it, and is not visible through the etcd API.
-//
-// Until all members of a cluster are upgraded, Wait fails with UPGRADE_UNFINISHED.
 type BarrierServer interface {
 	// Waits until `parties` requests wait, including this one. A request that times out, is withdrawn
 	// or loses its session leaves, and the others continue to wait. In a session, dropping the call

@@ -288,7 +288,9 @@ func (*Call_Method) isCall_Request() {}
 
 type MethodCall struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// `Counter/Add`, for example.
+	// `Counter/Add`, for example. A server drops the fields of a request that it does not know. To
+	// prevent that, add an apply version, as in `Counter/Add@10`: a server that does not support it
+	// rejects the call.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// The encoded request.
 	Request       []byte `protobuf:"bytes,2,opt,name=request,proto3" json:"request,omitempty"`

@@ -60,7 +60,7 @@ func (*StatusRequest) Descriptor() ([]byte, []int) {
 type StatusResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// The release of this member. Those before 0.1.3 all report 0.1.0.
+	// The release of this member.
 	Version    string `protobuf:"bytes,2,opt,name=version,proto3" json:"version,omitempty"`
 	MemberName string `protobuf:"bytes,3,opt,name=member_name,json=memberName,proto3" json:"member_name,omitempty"`
 	// follower, candidate, leader, learner, or joining.
@@ -81,18 +81,17 @@ type StatusResponse struct {
 	Alarms []string `protobuf:"bytes,13,rep,name=alarms,proto3" json:"alarms,omitempty"`
 	// Reported by the leader only.
 	Clocks []*Clock `protobuf:"bytes,14,rep,name=clocks,proto3" json:"clocks,omitempty"`
-	// The apply version in force; 0 until a new cluster has agreed on one, and before 0.1.3.
-	ApplyVersion uint32 `protobuf:"varint,15,opt,name=apply_version,json=applyVersion,proto3" json:"apply_version,omitempty"`
-	// Absent before 0.1.4.
-	QueueDisk *QueueDiskStatus `protobuf:"bytes,16,opt,name=queue_disk,json=queueDisk,proto3" json:"queue_disk,omitempty"`
+	// The apply version in force; 0 until a new cluster has agreed on one.
+	ApplyVersion uint32           `protobuf:"varint,15,opt,name=apply_version,json=applyVersion,proto3" json:"apply_version,omitempty"`
+	QueueDisk    *QueueDiskStatus `protobuf:"bytes,16,opt,name=queue_disk,json=queueDisk,proto3" json:"queue_disk,omitempty"`
 	// How far timestamps are ahead of this member's clock; 0 within the ten seconds that are normal.
 	TimestampsAheadMs uint64 `protobuf:"varint,17,opt,name=timestamps_ahead_ms,json=timestampsAheadMs,proto3" json:"timestamps_ahead_ms,omitempty"`
 	// If this member founded an empty cluster within the last day, although the folder of its
-	// --restore-from had other snapshots: when, in Unix milliseconds. Otherwise 0, as before 0.1.6.
+	// --restore-from had other snapshots: when, in Unix milliseconds. Otherwise 0.
 	FoundedBesideBackupsMs uint64 `protobuf:"varint,18,opt,name=founded_beside_backups_ms,json=foundedBesideBackupsMs,proto3" json:"founded_beside_backups_ms,omitempty"`
-	// What a lack of space does to the cluster, the most severe first. Empty before 0.1.6.
+	// What a lack of space does to the cluster, the most severe first.
 	SpaceNotices []*SpaceNotice `protobuf:"bytes,19,rep,name=space_notices,json=spaceNotices,proto3" json:"space_notices,omitempty"`
-	// The entries of this member's --auth-issuers. Empty before 0.1.7.
+	// The entries of this member's --auth-issuers.
 	Issuers       []*IssuerStatus `protobuf:"bytes,20,rep,name=issuers,proto3" json:"issuers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -370,9 +369,8 @@ func (x *IssuerStatus) GetClaim() string {
 type SpaceNotice struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// What is rejected: `large_queues`, `large_jobs`, `jobs`, `keys` or `locks`, each with all before
-	// it. `upgrade` if more will be once an upgrade is finished. `results` while results and scheduled
-	// runs are lost. `history` for an hour after this member has,
-	// as the leader, compacted the history of keys for lack of disk space.
+	// it. `results` while results and scheduled runs are lost. `history` for an hour after this
+	// member has, as the leader, compacted the history of keys for lack of disk space.
 	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
 	// `quota`, `queue_disk_bytes` or `free_space`.
 	Limit string `protobuf:"bytes,2,opt,name=limit,proto3" json:"limit,omitempty"`

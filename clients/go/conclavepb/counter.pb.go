@@ -25,7 +25,7 @@ type AddCounterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// 1 to 1,024 bytes.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// 0: no session, so the call has no request ID and is not safe to retry. Needs an upgraded cluster.
+	// 0: no session, so the call has no request ID and is not safe to retry.
 	SessionId int64 `protobuf:"varint,2,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
 	// Makes the call idempotent.
 	Number *RequestNumber `protobuf:"bytes,3,opt,name=number,proto3" json:"number,omitempty"`

@@ -33,8 +33,7 @@ const (
 //
 // Counters that many sessions can add to and wait on. A missing counter reads as 0.
 //
-// Counters have no history and are not visible through the etcd API. Until all members of a cluster
-// are upgraded, no counters exist, and calls that would create one fail with UPGRADE_UNFINISHED.
+// Counters have no history and are not visible through the etcd API.
 type CounterClient interface {
 	// Adds an amount. If the sum would be out of bounds, nothing changes and the call fails with
 	// OUT_OF_BOUNDS, which reports the value.
@@ -127,8 +126,7 @@ func (c *counterClient) List(ctx context.Context, in *ListCountersRequest, opts 
 //
 // Counters that many sessions can add to and wait on. A missing counter reads as 0.
 //
-// Counters have no history and are not visible through the etcd API. Until all members of a cluster
-// are upgraded, no counters exist, and calls that would create one fail with UPGRADE_UNFINISHED.
+// Counters have no history and are not visible through the etcd API.
 type CounterServer interface {
 	// Adds an amount. If the sum would be out of bounds, nothing changes and the call fails with
 	// OUT_OF_BOUNDS, which reports the value.

@@ -37,8 +37,7 @@ type CampaignRequest struct {
 	Value []byte `protobuf:"bytes,6,opt,name=value,proto3" json:"value,omitempty"`
 	// Waiters with a higher priority lead first, and ties are FIFO. A candidate never overtakes one
 	// that uses etcd's API, or that has neither a priority nor a request ID. An election with
-	// priorities allows 256 other candidates. Since apply version 7: older members ignore this field
-	// in a unary gRPC call, so use JSON, or `Election/Campaign@7` on a channel.
+	// priorities allows 256 other candidates.
 	Priority uint32 `protobuf:"varint,7,opt,name=priority,proto3" json:"priority,omitempty"`
 	// Once this candidate has waited this long and is next, it starts a transfer from a leader with a
 	// lower priority, with a deadline of 30 s. Absent: never.
@@ -335,8 +334,7 @@ type ResignRequest struct {
 	Term      uint64                 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
 	// Makes the call idempotent.
 	Number *RequestNumber `protobuf:"bytes,5,opt,name=number,proto3" json:"number,omitempty"`
-	// The leader's work has failed. A second failure benches a candidate that has a priority. Ignored
-	// before apply version 8. A member before 0.1.5 rejects it in JSON; repeat the request without it.
+	// The leader's work has failed. A second failure benches a candidate that has a priority.
 	Failed        bool `protobuf:"varint,6,opt,name=failed,proto3" json:"failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -64,7 +64,7 @@ type ElectionClient interface {
 	// Asks the leader to step down, and waits until its successor leads. The leader gets a
 	// `step_down` event. If it has not resigned by the deadline, it is forced out, and the successor
 	// waits for a lock-delay of the leader's TTL, or until the leader resigns. Dropping the call does
-	// not stop the transfer. Since apply version 7, and for the election of a slot since version 8.
+	// not stop the transfer.
 	Transfer(ctx context.Context, in *TransferRequest, opts ...grpc.CallOption) (*TransferResponse, error)
 }
 
@@ -200,7 +200,7 @@ type ElectionServer interface {
 	// Asks the leader to step down, and waits until its successor leads. The leader gets a
 	// `step_down` event. If it has not resigned by the deadline, it is forced out, and the successor
 	// waits for a lock-delay of the leader's TTL, or until the leader resigns. Dropping the call does
-	// not stop the transfer. Since apply version 7, and for the election of a slot since version 8.
+	// not stop the transfer.
 	Transfer(context.Context, *TransferRequest) (*TransferResponse, error)
 	mustEmbedUnimplementedElectionServer()
 }

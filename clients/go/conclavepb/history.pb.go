@@ -236,7 +236,7 @@ type ListHistoryResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// The first page begins with up to 100 current grants, beyond the limit, if the request is about
-	// locks, elections or one session, or has a name or a time. Before 0.1.4, only for one lock.
+	// locks, elections or one session, or has a name or a time.
 	Events []*HistoryEvent `protobuf:"bytes,2,rep,name=events,proto3" json:"events,omitempty"`
 	// Where to continue; 0 at the end.
 	Next uint64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
@@ -245,9 +245,9 @@ type ListHistoryResponse struct {
 	// The responding member's clock.
 	NowMs uint64 `protobuf:"varint,5,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	// The intervals for which matching events may be missing, oldest first, whatever times the request
-	// asks for. Since 0.1.4.
+	// asks for.
 	Gaps []*HistoryGap `protobuf:"bytes,6,rep,name=gaps,proto3" json:"gaps,omitempty"`
-	// Whether there may be further current grants that match. Since 0.1.4.
+	// Whether there may be further current grants that match.
 	HasMoreGrants bool `protobuf:"varint,7,opt,name=has_more_grants,json=hasMoreGrants,proto3" json:"has_more_grants,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -429,7 +429,7 @@ type HistoryEvent struct {
 	// An error, a reason or the change, cut to 1,024 bytes.
 	Detail string `protobuf:"bytes,16,opt,name=detail,proto3" json:"detail,omitempty"`
 	// Set if a restore makes the event uncertain: the grant, session or attempt may have ended at any
-	// time in this interval, or the run may have taken place then. Since 0.1.4.
+	// time in this interval, or the run may have taken place then.
 	Unknown *HistoryGap `protobuf:"bytes,17,opt,name=unknown,proto3" json:"unknown,omitempty"`
 	// The lowest and highest number of the jobs that a purge or redrive found; 0: not recorded. Jobs
 	// of other queues have numbers in between.

@@ -28,8 +28,7 @@ const (
 //
 // What happened to locks, elections, sessions, jobs and schedules, and who changed what.
 //
-// Events are replicated, and recorded since apply version 6. Each category has a fixed size, and
-// drops its oldest events first. Members before 0.1.3 reject this service as unimplemented.
+// Events are replicated. Each category has a fixed size, and drops its oldest events first.
 type HistoryClient interface {
 	// Lists the matching events that the caller may see, newest first. Linearizable.
 	List(ctx context.Context, in *ListHistoryRequest, opts ...grpc.CallOption) (*ListHistoryResponse, error)
@@ -59,8 +58,7 @@ func (c *historyClient) List(ctx context.Context, in *ListHistoryRequest, opts .
 //
 // What happened to locks, elections, sessions, jobs and schedules, and who changed what.
 //
-// Events are replicated, and recorded since apply version 6. Each category has a fixed size, and
-// drops its oldest events first. Members before 0.1.3 reject this service as unimplemented.
+// Events are replicated. Each category has a fixed size, and drops its oldest events first.
 type HistoryServer interface {
 	// Lists the matching events that the caller may see, newest first. Linearizable.
 	List(context.Context, *ListHistoryRequest) (*ListHistoryResponse, error)

@@ -780,8 +780,7 @@ type InspectCallersResponse struct {
 	Callers []*CallerLoad `protobuf:"bytes,2,rep,name=callers,proto3" json:"callers,omitempty"`
 	// The interval that the counts cover.
 	IntervalMs uint64 `protobuf:"varint,3,opt,name=interval_ms,json=intervalMs,proto3" json:"interval_ms,omitempty"`
-	// The responding member, and each other that told it within half a second. Members before 0.1.4
-	// neither ask nor tell.
+	// The responding member, and each other that told it within half a second.
 	Members       []*MemberLoad `protobuf:"bytes,4,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

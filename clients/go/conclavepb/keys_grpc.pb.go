@@ -28,8 +28,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Key writes that the etcd API lacks. etcd clients can read and watch the results. Until all
-// members of a cluster are upgraded, these calls fail with UPGRADE_UNFINISHED.
+// Key writes that the etcd API lacks. etcd clients can read and watch the results.
 type KeysClient interface {
 	// An etcd write that applies only while a lock or election is held.
 	Write(ctx context.Context, in *WriteKeysRequest, opts ...grpc.CallOption) (*WriteKeysResponse, error)
@@ -83,8 +82,7 @@ func (c *keysClient) Forget(ctx context.Context, in *ForgetSequenceRequest, opts
 // All implementations must embed UnimplementedKeysServer
 // for forward compatibility.
 //
-// Key writes that the etcd API lacks. etcd clients can read and watch the results. Until all
-// members of a cluster are upgraded, these calls fail with UPGRADE_UNFINISHED.
+// Key writes that the etcd API lacks. etcd clients can read and watch the results.
 type KeysServer interface {
 	// An etcd write that applies only while a lock or election is held.
 	Write(context.Context, *WriteKeysRequest) (*WriteKeysResponse, error)

@@ -44,14 +44,12 @@ type AcquireRequest struct {
 	// released. The first acquire sets the lock-delay.
 	Reentrant bool `protobuf:"varint,7,opt,name=reentrant,proto3" json:"reentrant,omitempty"`
 	// Who waits, for Lock.Deadlocks only; empty: the owner. A task that holds a lock of this session
-	// under another owner names that grant's party. At most 256 bytes. Ignored until all members of a
-	// cluster are upgraded to apply version 6. With a party, the lock is a set of one: overwriting its
-	// key ends the grant, and etcd's Lock cannot join it.
+	// under another owner names that grant's party. At most 256 bytes. With a party, the lock is a
+	// set of one: overwriting its key ends the grant, and etcd's Lock cannot join it.
 	Party string `protobuf:"bytes,8,opt,name=party,proto3" json:"party,omitempty"`
 	// A minimum hold: the lock is not granted again until this long after this grant, even if it is
 	// released or its session ends. May end late while the cluster has no leader, never early. At most
-	// 24 h; 0: none. It needs a `wait_ms` of 0, and `party` is ignored. Since apply version 8: older
-	// members ignore this field in a unary gRPC call, so use JSON, or `Lock/Acquire@8` on a channel.
+	// 24 h; 0: none. It needs a `wait_ms` of 0, and `party` is ignored.
 	AtLeastMs     uint64 `protobuf:"varint,9,opt,name=at_least_ms,json=atLeastMs,proto3" json:"at_least_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1397,7 +1395,7 @@ type CheckResponse struct {
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	Held   bool                   `protobuf:"varint,2,opt,name=held,proto3" json:"held,omitempty"`
 	// Only for the token 0. If an ordinary key under the name blocks the lock or election, this is a
-	// sentence for people that names the key. Members before 0.1.6 leave it empty.
+	// sentence for people that names the key.
 	Obstacle      string `protobuf:"bytes,3,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -49,8 +49,7 @@ type LockClient interface {
 	// Like Acquire, for one or more locks that are each exclusive, shared or a semaphore. All are
 	// queued in one revision and granted together, with one token, so such calls cannot deadlock each
 	// other. Release and Cancel take the name of any of the locks, and apply to all. If one lock is
-	// lost, the grant is lost, and the others stay blocked until it is released. Fails with
-	// UPGRADE_UNFINISHED until all members of a cluster are upgraded.
+	// lost, the grant is lost, and the others stay blocked until it is released.
 	AcquireSet(ctx context.Context, in *AcquireSetRequest, opts ...grpc.CallOption) (*AcquireResponse, error)
 	// Makes an exclusive grant shared, with the same token. Does nothing to a shared grant. There is
 	// no upgrade: an exclusive Acquire by a shared holder fails with INVALID_UPGRADE.
@@ -190,8 +189,7 @@ type LockServer interface {
 	// Like Acquire, for one or more locks that are each exclusive, shared or a semaphore. All are
 	// queued in one revision and granted together, with one token, so such calls cannot deadlock each
 	// other. Release and Cancel take the name of any of the locks, and apply to all. If one lock is
-	// lost, the grant is lost, and the others stay blocked until it is released. Fails with
-	// UPGRADE_UNFINISHED until all members of a cluster are upgraded.
+	// lost, the grant is lost, and the others stay blocked until it is released.
 	AcquireSet(context.Context, *AcquireSetRequest) (*AcquireResponse, error)
 	// Makes an exclusive grant shared, with the same token. Does nothing to a shared grant. There is
 	// no upgrade: an exclusive Acquire by a shared holder fails with INVALID_UPGRADE.

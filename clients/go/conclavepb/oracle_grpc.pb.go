@@ -29,8 +29,6 @@ const (
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
 // Timestamps for ordering events.
-//
-// Until all members of a cluster are upgraded, calls fail with UPGRADE_UNFINISHED.
 type OracleClient interface {
 	// Returns timestamps that are never reused and exceed all that any client received before this
 	// call began, regardless of server or clock failures. Safe to retry. A cluster issues at most 2^17
@@ -40,7 +38,7 @@ type OracleClient interface {
 	// pipelined.
 	Stream(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[GetTimestampsRequest, GetTimestampsResponse], error)
 	// Makes all timestamps that are requested afterwards higher than the given one. It cannot be
-	// undone. Needs root, and apply version 8. Safe to retry.
+	// undone. Needs root. Safe to retry.
 	Raise(ctx context.Context, in *RaiseTimestampsRequest, opts ...grpc.CallOption) (*RaiseTimestampsResponse, error)
 }
 
@@ -90,8 +88,6 @@ func (c *oracleClient) Raise(ctx context.Context, in *RaiseTimestampsRequest, op
 // for forward compatibility.
 //
 // Timestamps for ordering events.
-//
-// Until all members of a cluster are upgraded, calls fail with UPGRADE_UNFINISHED.
 type OracleServer interface {
 	// Returns timestamps that are never reused and exceed all that any client received before this
 	// call began, regardless of server or clock failures. Safe to retry. A cluster issues at most 2^17
@@ -101,7 +97,7 @@ type OracleServer interface {
 	// pipelined.
 	Stream(grpc.BidiStreamingServer[GetTimestampsRequest, GetTimestampsResponse]) error
 	// Makes all timestamps that are requested afterwards higher than the given one. It cannot be
-	// undone. Needs root, and apply version 8. Safe to retry.
+	// undone. Needs root. Safe to retry.
 	Raise(context.Context, *RaiseTimestampsRequest) (*RaiseTimestampsResponse, error)
 	mustEmbedUnimplementedOracleServer()
 }

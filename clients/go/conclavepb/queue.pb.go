@@ -296,8 +296,7 @@ type NewJob struct {
 	Replace bool `protobuf:"varint,14,opt,name=replace,proto3" json:"replace,omitempty"`
 	// Overrides QueueSettings.attempts_max; 0: the queue's value.
 	AttemptsMax uint32 `protobuf:"varint,15,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
-	// Dead jobs of the batches in `after` count as finished for this job. Needs apply version 7, and
-	// in a channel call the name `METHOD@7`.
+	// Dead jobs of the batches in `after` count as finished for this job.
 	EvenIfFailed  bool `protobuf:"varint,16,opt,name=even_if_failed,json=evenIfFailed,proto3" json:"even_if_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -464,7 +463,7 @@ type Job struct {
 	// The job's own limit; 0: the queue's.
 	AttemptsMax uint32 `protobuf:"varint,11,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
 	// The batches that have released it, sorted by name. One that had finished before the job was
-	// enqueued, or before apply version 7, is absent.
+	// enqueued is absent.
 	Awaited       []*BatchOutcome `protobuf:"bytes,12,rep,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -806,7 +805,7 @@ type TakeJobsRequest struct {
 	// In place of `queue`, which must then be empty: up to 100 distinct names. The call claims what it
 	// can from the first, and then from the next, until it has `max` jobs. If it gets none, it waits in
 	// all of them, and the first queue that has jobs for it ends the wait. It needs write permission
-	// for every one. Needs apply version 10, and in a channel call the name `Queue/Take@10`.
+	// for every one.
 	Queues        []string `protobuf:"bytes,7,rep,name=queues,proto3" json:"queues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -960,8 +959,7 @@ type TakenJob struct {
 	LastAttempt bool `protobuf:"varint,6,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
 	// For a suspect: how many suspects its worker may hold, including this one.
 	SuspectLimit uint32 `protobuf:"varint,7,opt,name=suspect_limit,json=suspectLimit,proto3" json:"suspect_limit,omitempty"`
-	// The JSON text that an earlier attempt has saved; empty: none. Absent before apply version 10,
-	// and the worker must then send no progress.
+	// The JSON text that an earlier attempt has saved; empty: none.
 	Progress *string `protobuf:"bytes,8,opt,name=progress,proto3,oneof" json:"progress,omitempty"`
 	// As in JobInfo.
 	Snoozes       uint32 `protobuf:"varint,9,opt,name=snoozes,proto3" json:"snoozes,omitempty"`
@@ -1142,8 +1140,7 @@ type FinishJobsRequest struct {
 	// Like `releases`, but the jobs run again after a delay.
 	Snoozes []*JobSnooze `protobuf:"bytes,10,rep,name=snoozes,proto3" json:"snoozes,omitempty"`
 	// Saved before the other reports are applied, so a claim may also be in another list. A call that
-	// fails saves none. At most 1,000, on top of the 1,000 other reports. Needs apply version 10; see
-	// TakenJob.progress.
+	// fails saves none. At most 1,000, on top of the 1,000 other reports.
 	Progress      []*JobProgress `protobuf:"bytes,11,rep,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1383,8 +1380,7 @@ type JobSnooze struct {
 	// Pauses the job's whole group instead of delaying the job. `delay_ms` is then raised to one second
 	// or cut to 24 hours. An ordered job keeps its place, and an unordered one goes behind the jobs
 	// that already wait. This always needs write permission for the queue. It is an ordinary snooze,
-	// with the same range, if the job has no group, if there is no space for the pause, or before apply
-	// version 10. In a channel call it needs the name `METHOD@10`.
+	// with the same range, if the job has no group, or if there is no space for the pause.
 	Group         bool `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2174,16 +2170,13 @@ type SetQueuePolicyRequest struct {
 	// In all three, absent fields are unchanged.
 	Policy   *QueuePolicy   `protobuf:"bytes,2,opt,name=policy,proto3" json:"policy,omitempty"`
 	Settings *QueueSettings `protobuf:"bytes,3,opt,name=settings,proto3" json:"settings,omitempty"`
-	// Needs apply version 6, like NewJob.batch.
 	Ordering *QueueOrdering `protobuf:"bytes,4,opt,name=ordering,proto3" json:"ordering,omitempty"`
 	// Groups serve only `fair` and `group_concurrency`: a delayed or retrying job blocks nothing, and
 	// priorities apply within a group. Applies to jobs enqueued from now on. A group's older, ordered
 	// jobs go before them only while they are ready. Not with `halt_on_dead`. Absent: unchanged.
-	// Turning it on needs apply version 7, like NewJob.even_if_failed.
 	Unordered *bool `protobuf:"varint,5,opt,name=unordered,proto3,oneof" json:"unordered,omitempty"`
 	// The rate of each group that has none of its own. It also applies to jobs that already wait.
-	// Turning it on can fail with QUEUE_FULL. Needs apply version 10, and in a channel call the name
-	// `Queue/SetPolicy@10`.
+	// Turning it on can fail with QUEUE_FULL.
 	GroupRate     *GroupRate `protobuf:"bytes,6,opt,name=group_rate,json=groupRate,proto3" json:"group_rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3386,10 +3379,9 @@ type RescheduleJobsRequest struct {
 	DueMs uint64 `protobuf:"varint,3,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	// Include claimed jobs; later reports from their workers are ignored.
 	Claimed bool `protobuf:"varint,4,opt,name=claimed,proto3" json:"claimed,omitempty"`
-	// Spares the jobs that are not dead, as in DeleteJobsRequest. Ignored before apply version 7.
+	// Spares the jobs that are not dead, as in DeleteJobsRequest.
 	DeadOnly bool `protobuf:"varint,5,opt,name=dead_only,json=deadOnly,proto3" json:"dead_only,omitempty"`
-	// Deletes their progress, so that they start from the beginning. Needs apply version 10, and in a
-	// channel call the name `Queue/Reschedule@10`.
+	// Deletes their progress, so that they start from the beginning.
 	ClearProgress bool `protobuf:"varint,6,opt,name=clear_progress,json=clearProgress,proto3" json:"clear_progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3753,7 +3745,6 @@ type DeleteJobsRequest struct {
 	// At most 1,000.
 	Numbers []uint64 `protobuf:"varint,1,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
 	// Spares the jobs that are not dead, such as one that was redriven since a search found it.
-	// Ignored before apply version 7.
 	DeadOnly      bool `protobuf:"varint,2,opt,name=dead_only,json=deadOnly,proto3" json:"dead_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4591,8 +4582,7 @@ type QueueInfo struct {
 	Suspects uint64 `protobuf:"varint,21,opt,name=suspects,proto3" json:"suspects,omitempty"`
 	// Done or cancelled jobs that are retained; see FindJobsRequest.finished.
 	Kept uint64 `protobuf:"varint,22,opt,name=kept,proto3" json:"kept,omitempty"`
-	// The total of the snoozes with a delay, since apply version 10. It is not in `totals`, since
-	// released Rust programs name all the fields of that message.
+	// The total of the snoozes with a delay.
 	Snoozed uint64 `protobuf:"varint,23,opt,name=snoozed,proto3" json:"snoozed,omitempty"`
 	// The full effective rate of each group that has none of its own.
 	GroupRate    *GroupRate `protobuf:"bytes,24,opt,name=group_rate,json=groupRate,proto3" json:"group_rate,omitempty"`
@@ -5093,8 +5083,7 @@ type ShowJobsRequest struct {
 	After uint64 `protobuf:"varint,4,opt,name=after,proto3" json:"after,omitempty"`
 	// Maximum number of jobs, up to 1 MiB; 0: 1,000, which is also the cap.
 	Limit uint32 `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"`
-	// Truncate bodies to this many bytes; 0: no truncation. With `number`, members before 0.1.7
-	// ignore it.
+	// Truncate bodies to this many bytes; 0: no truncation.
 	BodyBytesMax uint32 `protobuf:"varint,6,opt,name=body_bytes_max,json=bodyBytesMax,proto3" json:"body_bytes_max,omitempty"`
 	// With NEXT: append the jobs awaiting their next attempt.
 	WithRetrying  bool `protobuf:"varint,7,opt,name=with_retrying,json=withRetrying,proto3" json:"with_retrying,omitempty"`
@@ -5260,15 +5249,13 @@ type FindJobsRequest struct {
 	// As in ShowJobsRequest.
 	Limit        uint32 `protobuf:"varint,8,opt,name=limit,proto3" json:"limit,omitempty"`
 	BodyBytesMax uint32 `protobuf:"varint,9,opt,name=body_bytes_max,json=bodyBytesMax,proto3" json:"body_bytes_max,omitempty"`
-	// The job has exactly this group, batch or key; empty: any. A member before 0.1.4 rejects these
-	// three in JSON, but drops them from a gRPC call. So compare them with the returned jobs too.
+	// The job has exactly this group, batch or key; empty: any.
 	Group string `protobuf:"bytes,10,opt,name=group,proto3" json:"group,omitempty"`
 	Batch string `protobuf:"bytes,11,opt,name=batch,proto3" json:"batch,omitempty"`
 	Key   string `protobuf:"bytes,12,opt,name=key,proto3" json:"key,omitempty"`
 	// Searches the retained done and cancelled jobs instead, the last to finish first. They have only
 	// the first 100 bytes of their bodies, and come without their results. The only conditions allowed
-	// are `body`, `group` and `key`. Needs apply version 10. An older member drops it from a gRPC call,
-	// so check the response's `finished`.
+	// are `body`, `group` and `key`.
 	Finished bool `protobuf:"varint,13,opt,name=finished,proto3" json:"finished,omitempty"`
 	// With `finished`: empty in the first call, and then the previous response's.
 	Cursor        string `protobuf:"bytes,14,opt,name=cursor,proto3" json:"cursor,omitempty"`
@@ -5817,9 +5804,9 @@ type JobInfo struct {
 	Attempts uint32 `protobuf:"varint,3,opt,name=attempts,proto3" json:"attempts,omitempty"`
 	// The error from the last failed worker.
 	Error string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
-	// A retained job has its queue, and from apply version 10 on also its group, its key and the first
-	// 100 bytes of its body, unless there was no space for them, or it is retained only because it was
-	// cancelled while it ran.
+	// A retained job has its queue, and also its group, its key and the first 100 bytes of its body,
+	// unless there was no space for them, it is retained only because it was cancelled while it ran,
+	// or it had finished before apply version 10.
 	Job *Job `protobuf:"bytes,5,opt,name=job,proto3" json:"job,omitempty"`
 	// Time since it was enqueued.
 	AgeMs uint64 `protobuf:"varint,6,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`

@@ -57,8 +57,7 @@ const (
 //
 // Job queues: each job is delivered to one worker at a time until it is completed.
 //
-// Queues have no history and are not visible through the etcd API. Until all members of a cluster
-// are upgraded, no queues exist, and calls that would create one fail with UPGRADE_UNFINISHED.
+// Queues have no history and are not visible through the etcd API.
 type QueueClient interface {
 	// Atomically enqueues jobs in any queues. A queue exists as soon as it has a job. If a queue is
 	// full, fails with QUEUE_FULL, which names it.
@@ -100,49 +99,42 @@ type QueueClient interface {
 	Show(ctx context.Context, in *ShowJobsRequest, opts ...grpc.CallOption) (*ShowJobsResponse, error)
 	// Changes a queue's policy and settings atomically.
 	SetPolicy(ctx context.Context, in *SetQueuePolicyRequest, opts ...grpc.CallOption) (*ConfigureQueueResponse, error)
-	// Like Delete, but also deletes claimed jobs, which ends their claims. From apply version 7 on,
-	// it spares completed jobs.
+	// Like Delete, but also deletes claimed jobs, which ends their claims. It spares completed jobs.
 	Cancel(ctx context.Context, in *DeleteJobsRequest, opts ...grpc.CallOption) (*DeleteJobsResponse, error)
 	// Waits until a job is done, dead or cancelled. Read-only and safe to retry.
 	Wait(ctx context.Context, in *WaitJobRequest, opts ...grpc.CallOption) (*WaitJobResponse, error)
 	// Waits until a claim ends, so that a worker can detect cancellation or timeout.
 	WaitClaim(ctx context.Context, in *WaitClaimRequest, opts ...grpc.CallOption) (*WaitClaimResponse, error)
 	// Like WaitClaim, but waits until any of several claims ends, so that a worker needs one call for
-	// all of its jobs. Members before 0.1.3 reject it as unimplemented.
+	// all of its jobs.
 	WaitClaims(ctx context.Context, in *WaitClaimsRequest, opts ...grpc.CallOption) (*WaitClaimsResponse, error)
-	// Like Put, but old members reject it. They would silently drop `attempt_timeout_ms` and
-	// `result_kept_ms` during an upgrade.
+	// Another name of Put.
 	Submit(ctx context.Context, in *PutJobsRequest, opts ...grpc.CallOption) (*PutJobsResponse, error)
-	// Like Finish, but old members reject it. Use it with `results`, `snoozes`, and the jobs that
-	// need Submit.
+	// Another name of Finish.
 	Complete(ctx context.Context, in *FinishJobsRequest, opts ...grpc.CallOption) (*FinishJobsResponse, error)
-	// Like Schedule, but old members reject it. Use it for the jobs that need Submit.
+	// Another name of Schedule.
 	Declare(ctx context.Context, in *ScheduleJobRequest, opts ...grpc.CallOption) (*ScheduleJobResponse, error)
-	// Returns the progress of a batch. Linearizable. Members before 0.1.3 reject it as unimplemented.
+	// Returns the progress of a batch. Linearizable.
 	ShowBatch(ctx context.Context, in *ShowBatchRequest, opts ...grpc.CallOption) (*ShowBatchResponse, error)
 	// Searches a queue's jobs by number, one bounded step per call: call again with the returned
 	// `after` and `up_to` until they are equal, or in a search of finished jobs with the returned
-	// `cursor` until that is empty. Each step is linearizable. Members before 0.1.3 reject it as
-	// unimplemented, like the next one.
+	// `cursor` until that is empty. Each step is linearizable.
 	Find(ctx context.Context, in *FindJobsRequest, opts ...grpc.CallOption) (*FindJobsResponse, error)
 	// Enqueues a schedule's job now, without changing its run times. Fails with NOT_FOUND if there is
 	// no such schedule.
 	RunSchedule(ctx context.Context, in *RunScheduleRequest, opts ...grpc.CallOption) (*RunScheduleResponse, error)
 	// Returns the order in which to delete or cancel more jobs than fit in one call. Workers run
 	// between those calls, and must not get a job because the one that held it back went first. Rank
-	// all of the jobs, and then delete them by ascending rank. Members before 0.1.4 reject it as
-	// unimplemented.
+	// all of the jobs, and then delete them by ascending rank.
 	Rank(ctx context.Context, in *RankJobsRequest, opts ...grpc.CallOption) (*RankJobsResponse, error)
 	// Cancels the unfinished jobs that a search finds, each before those that hold it back. It reports
 	// its progress until a response has `done`. Up to 1,000 jobs are cancelled atomically. If the
-	// stream fails or is closed, the work stops, and another call does the rest. Members before 0.1.5
-	// reject it as unimplemented, like the next one.
+	// stream fails or is closed, the work stops, and another call does the rest.
 	CancelMatching(ctx context.Context, in *ChangeMatchingRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ChangeMatchingResponse], error)
 	// Likewise requeues the dead jobs that a search finds, oldest first and as if never attempted.
 	RedriveMatching(ctx context.Context, in *ChangeMatchingRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ChangeMatchingResponse], error)
 	// Pauses or resumes one group of a queue, or gives it limits of its own. The group need not have
 	// jobs, and the queue then exists even when empty. A pause or a limit can fail with QUEUE_FULL.
-	// Needs apply version 10. Members before 0.1.7 reject it as unimplemented, like the next one.
 	ConfigureGroup(ctx context.Context, in *ConfigureGroupRequest, opts ...grpc.CallOption) (*ConfigureGroupResponse, error)
 	// Lists the groups of a queue that have jobs, a pause or limits of their own. The member reads them
 	// in bounded steps, each of them linearizable, so a long list is not a snapshot.
@@ -484,8 +476,7 @@ func (c *queueClient) ListGroups(ctx context.Context, in *ListGroupsRequest, opt
 //
 // Job queues: each job is delivered to one worker at a time until it is completed.
 //
-// Queues have no history and are not visible through the etcd API. Until all members of a cluster
-// are upgraded, no queues exist, and calls that would create one fail with UPGRADE_UNFINISHED.
+// Queues have no history and are not visible through the etcd API.
 type QueueServer interface {
 	// Atomically enqueues jobs in any queues. A queue exists as soon as it has a job. If a queue is
 	// full, fails with QUEUE_FULL, which names it.
@@ -527,49 +518,42 @@ type QueueServer interface {
 	Show(context.Context, *ShowJobsRequest) (*ShowJobsResponse, error)
 	// Changes a queue's policy and settings atomically.
 	SetPolicy(context.Context, *SetQueuePolicyRequest) (*ConfigureQueueResponse, error)
-	// Like Delete, but also deletes claimed jobs, which ends their claims. From apply version 7 on,
-	// it spares completed jobs.
+	// Like Delete, but also deletes claimed jobs, which ends their claims. It spares completed jobs.
 	Cancel(context.Context, *DeleteJobsRequest) (*DeleteJobsResponse, error)
 	// Waits until a job is done, dead or cancelled. Read-only and safe to retry.
 	Wait(context.Context, *WaitJobRequest) (*WaitJobResponse, error)
 	// Waits until a claim ends, so that a worker can detect cancellation or timeout.
 	WaitClaim(context.Context, *WaitClaimRequest) (*WaitClaimResponse, error)
 	// Like WaitClaim, but waits until any of several claims ends, so that a worker needs one call for
-	// all of its jobs. Members before 0.1.3 reject it as unimplemented.
+	// all of its jobs.
 	WaitClaims(context.Context, *WaitClaimsRequest) (*WaitClaimsResponse, error)
-	// Like Put, but old members reject it. They would silently drop `attempt_timeout_ms` and
-	// `result_kept_ms` during an upgrade.
+	// Another name of Put.
 	Submit(context.Context, *PutJobsRequest) (*PutJobsResponse, error)
-	// Like Finish, but old members reject it. Use it with `results`, `snoozes`, and the jobs that
-	// need Submit.
+	// Another name of Finish.
 	Complete(context.Context, *FinishJobsRequest) (*FinishJobsResponse, error)
-	// Like Schedule, but old members reject it. Use it for the jobs that need Submit.
+	// Another name of Schedule.
 	Declare(context.Context, *ScheduleJobRequest) (*ScheduleJobResponse, error)
-	// Returns the progress of a batch. Linearizable. Members before 0.1.3 reject it as unimplemented.
+	// Returns the progress of a batch. Linearizable.
 	ShowBatch(context.Context, *ShowBatchRequest) (*ShowBatchResponse, error)
 	// Searches a queue's jobs by number, one bounded step per call: call again with the returned
 	// `after` and `up_to` until they are equal, or in a search of finished jobs with the returned
-	// `cursor` until that is empty. Each step is linearizable. Members before 0.1.3 reject it as
-	// unimplemented, like the next one.
+	// `cursor` until that is empty. Each step is linearizable.
 	Find(context.Context, *FindJobsRequest) (*FindJobsResponse, error)
 	// Enqueues a schedule's job now, without changing its run times. Fails with NOT_FOUND if there is
 	// no such schedule.
 	RunSchedule(context.Context, *RunScheduleRequest) (*RunScheduleResponse, error)
 	// Returns the order in which to delete or cancel more jobs than fit in one call. Workers run
 	// between those calls, and must not get a job because the one that held it back went first. Rank
-	// all of the jobs, and then delete them by ascending rank. Members before 0.1.4 reject it as
-	// unimplemented.
+	// all of the jobs, and then delete them by ascending rank.
 	Rank(context.Context, *RankJobsRequest) (*RankJobsResponse, error)
 	// Cancels the unfinished jobs that a search finds, each before those that hold it back. It reports
 	// its progress until a response has `done`. Up to 1,000 jobs are cancelled atomically. If the
-	// stream fails or is closed, the work stops, and another call does the rest. Members before 0.1.5
-	// reject it as unimplemented, like the next one.
+	// stream fails or is closed, the work stops, and another call does the rest.
 	CancelMatching(*ChangeMatchingRequest, grpc.ServerStreamingServer[ChangeMatchingResponse]) error
 	// Likewise requeues the dead jobs that a search finds, oldest first and as if never attempted.
 	RedriveMatching(*ChangeMatchingRequest, grpc.ServerStreamingServer[ChangeMatchingResponse]) error
 	// Pauses or resumes one group of a queue, or gives it limits of its own. The group need not have
 	// jobs, and the queue then exists even when empty. A pause or a limit can fail with QUEUE_FULL.
-	// Needs apply version 10. Members before 0.1.7 reject it as unimplemented, like the next one.
 	ConfigureGroup(context.Context, *ConfigureGroupRequest) (*ConfigureGroupResponse, error)
 	// Lists the groups of a queue that have jobs, a pause or limits of their own. The member reads them
 	// in bounded steps, each of them linearizable, so a long list is not a snapshot.

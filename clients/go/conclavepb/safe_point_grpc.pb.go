@@ -34,8 +34,7 @@ const (
 // Tells a store with versioned data which versions it may delete.
 //
 // A safe point is a timestamp below which nobody reads. It never goes back, and never passes a pin
-// or a hold of its name. That of a new name is 0. Before apply version 8, calls that change
-// anything fail with UPGRADE_UNFINISHED; members before 0.1.5 reject all as unimplemented.
+// or a hold of its name. That of a new name is 0.
 type SafePointClient interface {
 	// Creates the session's pin, or moves it forward. It ends with the session. Safe to retry.
 	Pin(ctx context.Context, in *PinSafePointRequest, opts ...grpc.CallOption) (*PinSafePointResponse, error)
@@ -128,8 +127,7 @@ func (c *safePointClient) List(ctx context.Context, in *ListSafePointsRequest, o
 // Tells a store with versioned data which versions it may delete.
 //
 // A safe point is a timestamp below which nobody reads. It never goes back, and never passes a pin
-// or a hold of its name. That of a new name is 0. Before apply version 8, calls that change
-// anything fail with UPGRADE_UNFINISHED; members before 0.1.5 reject all as unimplemented.
+// or a hold of its name. That of a new name is 0.
 type SafePointServer interface {
 	// Creates the session's pin, or moves it forward. It ends with the session. Safe to retry.
 	Pin(context.Context, *PinSafePointRequest) (*PinSafePointResponse, error)

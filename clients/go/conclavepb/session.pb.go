@@ -1103,8 +1103,8 @@ type SessionInfo struct {
 	Keys uint64 `protobuf:"varint,7,opt,name=keys,proto3" json:"keys,omitempty"`
 	// The user that owns it; empty: none.
 	User string `protobuf:"bytes,8,opt,name=user,proto3" json:"user,omitempty"`
-	// The IP address from which it was opened, which may be a proxy's. Empty for an etcd lease, for a
-	// Unix socket, and before apply version 6.
+	// The IP address from which it was opened, which may be a proxy's. Empty for an etcd lease and
+	// for a Unix socket.
 	Address       string `protobuf:"bytes,9,opt,name=address,proto3" json:"address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1409,7 +1409,7 @@ type SessionEvent_SlotGranted struct {
 }
 
 type SessionEvent_ClaimEnded struct {
-	// Since apply version 8. It can arrive before the response that brings the claim.
+	// It can arrive before the response that brings the claim.
 	ClaimEnded *ClaimEnded `protobuf:"bytes,8,opt,name=claim_ended,json=claimEnded,proto3,oneof"`
 }
 
@@ -1605,7 +1605,7 @@ type SessionAttached struct {
 	// Those of `grants` whose holders have been asked to step down.
 	StepDowns []*StepDown `protobuf:"bytes,4,rep,name=step_downs,json=stepDowns,proto3" json:"step_downs,omitempty"`
 	// The session's claims of jobs. One that is missing here has ended, unless its token is above
-	// `claims_up_to`, the revision of the list. Members before 0.1.5 send neither field.
+	// `claims_up_to`, the revision of the list.
 	Claims        []*SessionClaim `protobuf:"bytes,5,rep,name=claims,proto3" json:"claims,omitempty"`
 	ClaimsUpTo    uint64          `protobuf:"varint,6,opt,name=claims_up_to,json=claimsUpTo,proto3" json:"claims_up_to,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -49,8 +49,7 @@ type SessionClient interface {
 	// Ends a session immediately, releasing its grants and queue positions.
 	Close(ctx context.Context, in *CloseSessionRequest, opts ...grpc.CallOption) (*CloseSessionResponse, error)
 	// Cancels any waiting request by request ID; one that has not arrived yet is rejected on arrival.
-	// An outcome already decided stands: use Lock.Cancel to release a granted lock. Available once
-	// all members of a cluster are upgraded.
+	// An outcome already decided stands: use Lock.Cancel to release a granted lock.
 	Withdraw(ctx context.Context, in *WithdrawRequest, opts ...grpc.CallOption) (*WithdrawResponse, error)
 	// Lists live sessions, sorted by ID. Linearizable.
 	List(ctx context.Context, in *ListSessionsRequest, opts ...grpc.CallOption) (*ListSessionsResponse, error)
@@ -161,8 +160,7 @@ type SessionServer interface {
 	// Ends a session immediately, releasing its grants and queue positions.
 	Close(context.Context, *CloseSessionRequest) (*CloseSessionResponse, error)
 	// Cancels any waiting request by request ID; one that has not arrived yet is rejected on arrival.
-	// An outcome already decided stands: use Lock.Cancel to release a granted lock. Available once
-	// all members of a cluster are upgraded.
+	// An outcome already decided stands: use Lock.Cancel to release a granted lock.
 	Withdraw(context.Context, *WithdrawRequest) (*WithdrawResponse, error)
 	// Lists live sessions, sorted by ID. Linearizable.
 	List(context.Context, *ListSessionsRequest) (*ListSessionsResponse, error)

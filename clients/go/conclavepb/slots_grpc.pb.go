@@ -29,7 +29,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// A fixed number of fenced shards, spread evenly over the live members. Since apply version 7.
+// A fixed number of fenced shards, spread evenly over the live members.
 //
 // Slot 7 of the slots N is the election N/7. Its owner is the leader, so it can use Election.Resign,
 // Election.Proclaim and guards, and anyone finds it with Election.Leader or Election.Observe.
@@ -56,7 +56,6 @@ type SlotsClient interface {
 	// slots until the value is resumed, even if they restart. Dropping the call does not undo it, and
 	// it is safe to retry. Fails with INVALID_VALUE if the value is unknown, with NO_SUCCESSOR if no
 	// other member could take the slots, and with TRANSFER_FAILED if the value is resumed meanwhile.
-	// Since apply version 8.
 	Drain(ctx context.Context, in *DrainSlotsRequest, opts ...grpc.CallOption) (*DrainSlotsResponse, error)
 }
 
@@ -112,7 +111,7 @@ func (c *slotsClient) Drain(ctx context.Context, in *DrainSlotsRequest, opts ...
 // All implementations must embed UnimplementedSlotsServer
 // for forward compatibility.
 //
-// A fixed number of fenced shards, spread evenly over the live members. Since apply version 7.
+// A fixed number of fenced shards, spread evenly over the live members.
 //
 // Slot 7 of the slots N is the election N/7. Its owner is the leader, so it can use Election.Resign,
 // Election.Proclaim and guards, and anyone finds it with Election.Leader or Election.Observe.
@@ -139,7 +138,6 @@ type SlotsServer interface {
 	// slots until the value is resumed, even if they restart. Dropping the call does not undo it, and
 	// it is safe to retry. Fails with INVALID_VALUE if the value is unknown, with NO_SUCCESSOR if no
 	// other member could take the slots, and with TRANSFER_FAILED if the value is resumed meanwhile.
-	// Since apply version 8.
 	Drain(context.Context, *DrainSlotsRequest) (*DrainSlotsResponse, error)
 	mustEmbedUnimplementedSlotsServer()
 }
