@@ -31,7 +31,7 @@ func (sc scope) Barrier(name string, parties uint32) Barrier {
 
 // As returns a handle that waits as the named party, so that a restarted process counts once: it
 // replaces a waiting party of that name, whose Wait fails with the reason CANCELLED. The name has at
-// most 256 bytes. Until all members run 0.1.3, Wait fails with the reason UPGRADE_UNFINISHED.
+// most 256 bytes.
 func (b Barrier) As(party string) Barrier {
 	b.party = party
 	return b
@@ -48,9 +48,6 @@ func (b Barrier) Wait(ctx context.Context) (Passage, error) {
 		return Passage{}, err
 	}
 	response, err := await(ctx, s, subject{kind: kindBarrier, name: b.name}, func(ctx context.Context, r request) (*pb.WaitBarrierResponse, error) {
-		if b.party != "" {
-			r.alias = "Barrier/Wait@6" // Under the plain name, an old member would drop the party.
-		}
 		return pb.NewBarrierClient(r).Wait(ctx, &pb.WaitBarrierRequest{
 			Name: b.name, SessionId: s.id, Number: r.number, Parties: b.parties, Party: b.party, WaitMs: r.waitMs,
 		})

@@ -29,7 +29,7 @@ type BatchOutcome struct {
 
 // BatchProgress returns the progress of the batch with this name. It is linearizable.
 func (c *Client) BatchProgress(ctx context.Context, name string) (BatchProgress, error) {
-	batch, err := pb.NewQueueClient(c.reading().needing(featureOrdering, "ShowBatch")).ShowBatch(ctx, &pb.ShowBatchRequest{Name: name})
+	batch, err := pb.NewQueueClient(c.reading()).ShowBatch(ctx, &pb.ShowBatchRequest{Name: name})
 	if err != nil {
 		return BatchProgress{}, err
 	}

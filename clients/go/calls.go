@@ -29,9 +29,7 @@ type caller struct {
 	waits bool
 	// isMultiplexed: the call may use a channel, where it continues if its caller leaves.
 	isMultiplexed bool
-	// alias, if set, is the only name under which the request may be sent, on a channel.
-	alias string
-	lane  lane
+	lane          lane
 	// headers are pairs of a name and a value, for a call that is not multiplexed.
 	headers []string
 	// prepare runs before each attempt, with the failure of the previous one.
@@ -73,6 +71,8 @@ type retries struct {
 	limit                    time.Duration
 	members, badCertificates int
 	wrongEndpoints           []*member
+	// oldServer is the last failure from a server that is too old.
+	oldServer *Error
 }
 
 func (c *Client) retries(timeout time.Duration) retries {
@@ -83,6 +83,9 @@ func (c *Client) retries(timeout time.Duration) retries {
 func (r *retries) isFinal(failure *Error) bool {
 	if m := failure.wrongEndpoint; m != nil && !slices.Contains(r.wrongEndpoints, m) {
 		r.wrongEndpoints = append(r.wrongEndpoints, m)
+	}
+	if failure.isOldServer() {
+		r.oldServer = failure
 	}
 	return !failure.isTemporary() || len(r.wrongEndpoints) == r.members
 }
@@ -122,19 +125,19 @@ func (c caller) Invoke(outer context.Context, method string, request, response a
 		final := *failure // Concurrent calls share the failure of a login.
 		final.MayHaveApplied = mayHaveApplied
 		// A release that failed for good would leave its grant or job with a live session.
-		mustPersist := c.lane == laneReleases && (isLoginRejection(failure) || failure.isUnrouted)
+		mustPersist := c.lane == laneReleases && (isLoginRejection(failure) || failure.isUnrouted || failure.isOldServer())
 		if retries.isFinal(failure) && !mustPersist {
 			return &final
 		}
 		if ctx.Err() == nil && (c.isOnce && mayHaveApplied || retries.giveUp(sent, failure)) {
 			final.Reason = ErrUnavailable
-			return &final
+			return c.client.orOldServer(&final, retries.oldServer)
 		}
 		if last == nil || !isOver(ctx) {
 			last = failure
 		}
 		// A proxy may have ended the channel over any of its calls. Alone, each gets its own verdict.
-		if c.alias == "" && (failure.rejectedChannel || failure.brokeChannel && !c.waits) {
+		if failure.rejectedChannel || failure.brokeChannel && !c.waits {
 			c.isMultiplexed = false
 		}
 		pause := backoff(failures)
@@ -234,7 +237,7 @@ func (c caller) send(ctx context.Context, l *link, method string, request, respo
 		failure = c.client.login.review(token, c.transmit(ctx, l, token, method, request, response))
 	}
 	if failure != nil {
-		return l.diagnose(ctx, failure)
+		return l.diagnose(failure)
 	}
 	l.member.noteSuccess()
 	return nil

@@ -12,6 +12,7 @@ import (
 	rpcstatus "google.golang.org/genproto/googleapis/rpc/status"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 
@@ -19,9 +20,7 @@ import (
 )
 
 const (
-	// frameBytesMax is the largest frame that a member accepts by default.
-	frameBytesMax = 2 << 20
-	// channelCallBytesMax is the largest request that is multiplexed, unless it has an alias.
+	// channelCallBytesMax is the largest request that is multiplexed.
 	channelCallBytesMax = 4 << 10
 	frameCallsMax       = 256
 	// channelBytesMax keeps a stream below nginx's default limit for the body of a request, 1 MiB.
@@ -30,10 +29,6 @@ const (
 	callOverhead = 32
 	// channelsMax limits the streams of a link that long waits keep open.
 	channelsMax = 8
-	// uploadsMax limits calls above uploadBytesMin. Each may start a stream, and more than channelsMax
-	// would abort each other.
-	uploadsMax     = 2
-	uploadBytesMin = 128 << 10
 	// pingPause is how long a channel with pending calls may be silent before it is pinged, and how
 	// long the response may then take.
 	pingPause = 3 * time.Second
@@ -75,20 +70,10 @@ type channelCall struct {
 // multiplex makes one attempt on the link's channel. ok is false if the call needs an RPC of its own.
 func (c caller) multiplex(ctx context.Context, l *link, token, method string, request, response any) (failure *Error, ok bool) {
 	encoded, err := proto.Marshal(request.(proto.Message))
-	if err != nil || len(encoded) > channelCallBytesMax && c.alias == "" {
+	if err != nil || len(encoded) > channelCallBytesMax {
 		return nil, false // An RPC cannot be encoded either, and reports that.
 	}
-	named := &pb.MethodCall{Name: cmp.Or(c.alias, strings.TrimPrefix(method, "/conclave.v1.")), Request: encoded}
-	if sizeOf(named) > frameBytesMax { // It would end the stream without a verdict.
-		return newError(ErrInvalid, "the request has more than %d bytes", frameBytesMax), true
-	}
-	if len(encoded) > uploadBytesMin {
-		select {
-		case l.uploads <- struct{}{}:
-			defer func() { <-l.uploads }()
-		case <-ctx.Done(): // The loop below then sends nothing.
-		}
-	}
+	named := &pb.MethodCall{Name: strings.TrimPrefix(method, "/conclave.v1."), Request: encoded}
 	var ch *channel
 	call := channelCall{err: errRetired}
 	for call.err == errRetired && ctx.Err() == nil {
@@ -104,19 +89,10 @@ func (c caller) multiplex(ctx context.Context, l *link, token, method string, re
 		return nil, true
 	}
 	failure = fromStatus(call.err, call.isSent)
-	if failure.brokeChannel && c.alias != "" {
-		if rejection := l.rejectionOf(withToken(ctx, token), named); rejection != nil {
-			return rejection, true
-		}
-	}
-	switch {
-	case failure.code == codes.Unauthenticated:
+	if failure.code == codes.Unauthenticated {
 		ch.retire()
-	case failure.rejectedChannel && c.alias != "":
-		failure.Reason = errRejected
-	case strings.HasSuffix(failure.Message, "there is none that this server knows"):
-		// An old member may not know the method by name.
-		return memberTooOld(), c.alias != ""
+	} else if failure.rejectedChannel && (failure.code == codes.Unimplemented || isWebRejection(failure.httpCode)) {
+		return nil, false // No member was reached, and an RPC tells whether the endpoint is wrong.
 	}
 	return failure, true
 }
@@ -162,11 +138,8 @@ func (l *link) isBacklogged() bool {
 func (ch *channel) call(ctx context.Context, request *pb.MethodCall, onSent func()) channelCall {
 	call := &channelCall{done: make(chan struct{})}
 	ch.mu.Lock()
-	// A large call starts a new stream, so that a limit on size cannot fail other calls with it.
-	isTooFull := len(request.Request) > channelCallBytesMax && ch.bytes > 0 && ch.bytes+sizeOf(request) > channelBytesMax
-	if ch.isRetired || isTooFull {
+	if ch.isRetired {
 		ch.mu.Unlock()
-		ch.retire()
 		return channelCall{err: errRetired}
 	}
 	tag := ch.enqueue(request, call)
@@ -185,6 +158,9 @@ func (ch *channel) call(ctx context.Context, request *pb.MethodCall, onSent func
 
 // enqueue needs the mutex.
 func (ch *channel) enqueue(request *pb.MethodCall, call *channelCall) (tag uint64) {
+	if ch.successes == 0 {
+		request = &pb.MethodCall{Name: request.Name + versionSuffix, Request: request.Request}
+	}
 	ch.lastTag++
 	ch.pending[ch.lastTag], call.successes = call, ch.successes
 	ch.unsent = append(ch.unsent, &pb.Call{Tag: ch.lastTag, Request: &pb.Call_Method{Method: request}})
@@ -210,12 +186,14 @@ func (ch *channel) deliver(replies []*pb.Reply) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	for _, reply := range replies {
-		if ch.replies++; reply.GetError() == nil {
+		if ch.replies++; isSuccess(reply) {
 			ch.successes++
 		}
 		ch.finish(reply.Tag, reply.GetMethod(), errorOf(reply.GetError()))
 	}
 }
+
+func isSuccess(reply *pb.Reply) bool { return reply.GetError() == nil }
 
 // finish ends a call, unless it has ended. It needs the mutex.
 func (ch *channel) finish(tag uint64, response []byte, err error) {
@@ -263,9 +241,14 @@ func (ch *channel) run(ctx context.Context, conn *grpc.ClientConn) {
 	if err == nil {
 		go ch.write(stream)
 	}
-	for err == nil {
+	for isProven := false; err == nil; {
 		var frame *pb.ServerFrame
 		frame, err = stream.Recv()
+		if !isProven && slices.ContainsFunc(frame.GetReplies(), isSuccess) {
+			server, _ := peer.FromContext(stream.Context())
+			prove(server)
+			isProven = true
+		}
 		ch.deliver(frame.GetReplies())
 	}
 	ch.failAll(cmp.Or(context.Cause(ctx), err))

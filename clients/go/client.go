@@ -43,8 +43,8 @@ type Client struct {
 	notices        sync.Map // the subjects of waits that were logged
 	obstacles      *obstacles
 
-	progressWarnings    progressWarnings
-	groupSnoozeWarnings sync.Map // the reasons that were logged
+	progressWarnings   progressWarnings
+	groupSnoozeWarning sync.Once
 
 	middleware atomic.Pointer[middleware]
 
@@ -201,7 +201,7 @@ func (sc scope) session(ctx context.Context) (*Session, error) {
 
 // transientReasons are rejections that need no change to the program or its permissions.
 var transientReasons = []Reason{
-	"TOO_MANY_WAITS", "TOO_MANY_JOBS", "TOO_MANY_LOCKS", "NO_SPACE", "PLACE_LOST", ErrUpgradeUnfinished, errCancelled,
+	"TOO_MANY_WAITS", "TOO_MANY_JOBS", "TOO_MANY_LOCKS", "NO_SPACE", "PLACE_LOST", errCancelled,
 }
 
 // shouldRetry reports whether a worker or leader loop that failed with err should try again.

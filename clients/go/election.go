@@ -36,8 +36,7 @@ type Leader struct {
 func (sc scope) Election(name string) Election { return Election{scope: sc, name: name} }
 
 // WithPriority returns a handle whose campaigns overtake waiters with a lower priority. The default
-// is 0, and ties are FIFO. Until all members run 0.1.4, a campaign with another priority fails with
-// [ErrUpgradeUnfinished], which Lead logs and outlasts.
+// is 0, and ties are FIFO.
 //
 // Give each process its own value. A value fails if its session expires, or if the function of Lead
 // fails or panics while it is not stepping down. A second failure benches it: for a while, it waits
@@ -78,7 +77,7 @@ func (e Election) send(ctx context.Context, r request, owner string, value []byt
 		Name: e.name, SessionId: r.session.id, Owner: owner, Number: r.number, Value: value, WaitMs: r.waitMs,
 	}
 	if e.priority != 0 {
-		r.caller, campaign.Priority = r.onlyAs("Election/Campaign@7"), e.priority
+		campaign.Priority = e.priority
 		if e.preempts {
 			campaign.PreemptAfterMs = new(millis(e.preemptAfter))
 		}

@@ -17,18 +17,17 @@ import (
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/status"
-
-	pb "conclave.example/conclave/conclavepb"
 )
 
 // diagnose returns the failure of an attempt. Unless it is a member's verdict, it then names the endpoint.
-func (l *link) diagnose(ctx context.Context, failure *Error) *Error {
+func (l *link) diagnose(failure *Error) *Error {
 	m := l.member
-	if m.hasServed.Load() {
+	if isTooOld(failure) {
+		return m.tooOld()
+	} else if m.hasServed.Load() {
 		return m.locate(failure)
 	} else if failure.httpCode == 0 && lacksService(failure) {
-		return l.diagnoseMissingService(ctx, failure)
+		return m.wrongEndpoint(failure, "unknown gRPC service")
 	} else if isWebRejection(failure.httpCode) {
 		return m.wrongEndpoint(failure, httpStatus(failure.httpCode))
 	}
@@ -53,18 +52,6 @@ func (m *member) locate(failure *Error) *Error {
 
 func lacksService(failure *Error) bool {
 	return failure.code == codes.Unimplemented && (failure.Message == "" || strings.HasPrefix(failure.Message, "unknown service"))
-}
-
-// diagnoseMissingService tells an old member from another server, by a call that every release has.
-func (l *link) diagnoseMissingService(ctx context.Context, failure *Error) *Error {
-	_, err := pb.NewClusterClient(l.conn(laneControl)).Status(withToken(ctx, ""), &pb.StatusRequest{})
-	switch status.Code(err) {
-	case codes.Unimplemented:
-		return l.member.wrongEndpoint(failure, "unknown gRPC service")
-	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled:
-		failure = fromStatus(err, false)
-	}
-	return l.member.locate(failure)
 }
 
 // isWebRejection reports whether an HTTP status is final, and not about credentials or size.

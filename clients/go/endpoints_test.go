@@ -18,7 +18,6 @@ import (
 	"google.golang.org/grpc/status"
 
 	"conclave.example/conclave"
-	pb "conclave.example/conclave/conclavepb"
 	"conclave.example/conclave/conclavetest"
 )
 
@@ -71,7 +70,7 @@ func callsOfEachKind(ctx context.Context, name string) map[string]func(*conclave
 		"lock":       func(c *conclave.Client) error { return errOf(c.Lock(ctx, name, conclave.Shared())) },
 		"timestamp":  func(c *conclave.Client) error { return errOf(c.Timestamp(ctx)) },
 		"safe point": func(c *conclave.Client) error { return errOf(c.SafePoint(name).Get(ctx)) },
-		"channel":    func(c *conclave.Client) error { return c.Queue(name).SetUnordered(ctx, true) },
+		"channel":    func(c *conclave.Client) error { return errOf(c.NewSession(ctx, conclave.SessionOptions{})) },
 		"progress":   func(c *conclave.Client) error { return errOf(c.Queue(name).CancelMatching(ctx, conclave.DeadOnly())) },
 		"observe": func(c *conclave.Client) (err error) {
 			for _, err = range c.Election(name + "-election").Observe(ctx) {
@@ -151,18 +150,4 @@ func TestWrongEndpointsAreSkipped(t *testing.T) {
 	p.disconnect()
 	must(client.Queue(name).Put(ctx, conclave.NewJob{Attempts: 1}))(t)
 	ok(t, lock.Unlock(ctx))
-}
-
-type onlyStatus struct{ pb.UnimplementedClusterServer }
-
-func (onlyStatus) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
-	return &pb.StatusResponse{}, nil
-}
-
-func TestMemberThatLacksAServiceIsNoWrongEndpoint(t *testing.T) {
-	ctx, name := begin(t)
-	server := grpc.NewServer()
-	pb.RegisterClusterServer(server, onlyStatus{})
-	client := connect(t, conclave.Config{Endpoints: []string{serveGRPC(t, server)}})
-	is(t, errOf(client.SafePoint(name).Get(ctx)), conclave.ErrUpgradeUnfinished)
 }

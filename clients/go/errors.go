@@ -39,7 +39,7 @@ const (
 	ErrTransferFailed Reason = "TRANSFER_FAILED"
 	// ErrTimestampTooOld means that the safe point has passed a timestamp. The metadata has the "safe_point".
 	ErrTimestampTooOld Reason = "TIMESTAMP_TOO_OLD"
-	// ErrUpgradeUnfinished means that the request uses a feature that not all members have.
+	// ErrUpgradeUnfinished means that the servers are too old for this client, or for the request. It had no effect.
 	ErrUpgradeUnfinished Reason = "UPGRADE_UNFINISHED"
 )
 
@@ -124,7 +124,7 @@ type Error struct {
 	isUnrouted bool
 	// httpCode is the status of a response that is not gRPC.
 	httpCode int
-	// wrongEndpoint is set if the endpoint does not serve the client API.
+	// wrongEndpoint is set if the endpoint does not serve the client API, or is too old.
 	wrongEndpoint *member
 	// isLocated: the message names the endpoint.
 	isLocated bool
@@ -166,11 +166,6 @@ func withoutEffect(err error) error {
 		failure.MayHaveApplied = false
 	}
 	return err
-}
-
-// memberTooOld returns the error for a request that a member does not know.
-func memberTooOld() *Error {
-	return newError(ErrUpgradeUnfinished, "the member is too old for this request; finish the upgrade")
 }
 
 // copyOf returns an error that its receiver may change.

@@ -2,6 +2,9 @@ package conclave
 
 import "time"
 
+// IsMergeable reports whether a put may wait for others.
+var IsMergeable = isMergeable
+
 // SetAttemptTimeout sets the first wait for a response. Call it before the client is used.
 func (c *Client) SetAttemptTimeout(timeout time.Duration) { c.attemptTimeout = timeout }
 

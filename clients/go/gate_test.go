@@ -2,7 +2,6 @@ package conclave_test
 
 import (
 	"net"
-	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -23,9 +22,8 @@ type gate struct {
 	// The next toHold timestamps each wait until the test closes the channel that it gets from held.
 	toHold atomic.Int64
 	held   chan chan struct{}
-	// isOld rejects the calls for safe points. pins counts those that have created or moved a pin.
-	isOld atomic.Bool
-	pins  atomic.Int64
+	// pins counts the calls that have created or moved a pin.
+	pins atomic.Int64
 	// reviewFinish, if set, gets each Finish first, and may reject it. Channels are then refused.
 	reviewFinish atomic.Pointer[func(*pb.FinishJobsRequest) error]
 }
@@ -47,8 +45,7 @@ func gated(t *testing.T) (*conclave.Client, *gate) {
 }
 
 func (g *gate) lacks(method string) bool {
-	return method == pb.Session_Watch_FullMethodName || g.isOld.Load() && strings.Contains(method, "SafePoint") ||
-		g.reviewFinish.Load() != nil && method == pb.Channel_Connect_FullMethodName
+	return method == pb.Session_Watch_FullMethodName || g.reviewFinish.Load() != nil && method == pb.Channel_Connect_FullMethodName
 }
 
 func (g *gate) review(method string, request *emptypb.Empty) error {

@@ -148,8 +148,7 @@ func (g *grant) cancel(r request) error {
 		Name: g.name, SessionId: g.session.id, Owner: g.owner, Request: g.entry, Attachment: attachment,
 	})
 	if errors.Is(err, ErrPermissionDenied) {
-		// The session has no place there, or else the cluster is too old to let it leave one. A
-		// withdrawal needs no permission, but does not release a grant.
+		// The session has no place there. A withdrawal needs no permission, but does not release a grant.
 		_ = r.withdraw()
 	}
 	r.finish(err)

@@ -18,14 +18,12 @@ const groupsMax = 1000
 // SetGroupRate limits how fast the jobs of each group start, unless the group has a rate from [Queue.LimitGroup].
 // It changes the fields that are set, also for jobs that already wait, and a RateMax of 0 removes the limit.
 //
-// Turning it on can fail with [ErrQueueFull]. Until all members run 0.1.7, it fails with [ErrUpgradeUnfinished],
-// as do the other changes of a group. Reading groups fails in that way only on an older member.
+// Turning it on can fail with [ErrQueueFull].
 func (q Queue) SetGroupRate(ctx context.Context, rate *pb.GroupRate) error {
 	if err := q.rejectGuard("SetGroupRate"); err != nil {
 		return err
 	}
-	conn := q.scope.client.once().needing(featureTenants, "SetPolicy")
-	_, err := pb.NewQueueClient(conn).SetPolicy(ctx, &pb.SetQueuePolicyRequest{Queue: q.name, GroupRate: rate})
+	_, err := pb.NewQueueClient(q.scope.client.once()).SetPolicy(ctx, &pb.SetQueuePolicyRequest{Queue: q.name, GroupRate: rate})
 	return err
 }
 
@@ -67,7 +65,7 @@ func (q Queue) configureGroup(ctx context.Context, method string, request *pb.Co
 	}
 	request.Queue = q.name
 	_, err := pb.NewQueueClient(q.scope.client.once()).ConfigureGroup(ctx, request)
-	return orTooOld(err)
+	return err
 }
 
 // Group returns a group's counts and limits, and why it waits. It returns nil if the group has no jobs, no pause
@@ -126,8 +124,7 @@ func (q Queue) largestGroups(ctx context.Context, limit int, request *pb.ListGro
 
 func (q Queue) listGroups(ctx context.Context, request *pb.ListGroupsRequest) (*pb.ListGroupsResponse, error) {
 	request.Queue = q.name
-	response, err := pb.NewQueueClient(q.scope.client.reading()).ListGroups(ctx, request)
-	return response, orTooOld(err)
+	return pb.NewQueueClient(q.scope.client.reading()).ListGroups(ctx, request)
 }
 
 func errEmptyGroup() error { return newError(ErrInvalid, "the group's name is empty") }

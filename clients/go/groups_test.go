@@ -136,37 +136,6 @@ func TestDrainSkipsPausesInTheirOrder(t *testing.T) {
 	equal(t, order, "aaba")
 }
 
-// snoozesOnlyItsJob has a worker snooze the groups of two jobs, where the cluster cannot pause them.
-func snoozesOnlyItsJob(t *testing.T, ctx context.Context, q conclave.Queue) {
-	t.Helper()
-	for _, number := range putMany(t, ctx, q, inGroups("ab")...) {
-		runOnce(t, ctx, q, conclave.SnoozeGroup(1000*time.Hour))
-		shown := must(q.Job(number).Status(ctx))(t)
-		equal(t, shown.Status == conclave.JobDelayed && shown.Attempts == 0, true)
-	}
-	for job, err := range q.Find(ctx) {
-		equal(t, must(job, err)(t).GetLeftMs() <= 24*3_600_000, true)
-	}
-}
-
-func TestOldMemberNeverDropsAGroupRateOrAQueueAndSnoozesTheJob(t *testing.T) {
-	ctx, name := begin(t)
-	client, log := logging(t, oldMemberConfig(t, "10"))
-	is(t, client.Queue(name).SetGroupRate(ctx, hourly(1)), conclave.ErrUpgradeUnfinished)
-	is(t, client.Work(ctx, []string{name, name + "-2"}, succeed), conclave.ErrUpgradeUnfinished)
-	snoozesOnlyItsJob(t, ctx, client.Queue(name))
-	equal(t, log.count("cannot"), 1)
-
-	number := put(t, ctx, client.Queue(name), "")
-	workAll(t, ctx, client, []string{name, name}, succeed)
-	must(client.Queue(name).Result(ctx, number))(t)
-
-	unary := serveAs(t, &pb.UnimplementedQueueServer{})
-	q := connect(t, conclave.Config{Endpoints: []string{unary}}).Queue(name)
-	is(t, q.PauseGroup(ctx, "a"), conclave.ErrUpgradeUnfinished)
-	is(t, errOf(q.Groups(ctx, 1)), conclave.ErrUpgradeUnfinished)
-}
-
 func TestSnoozeGroupWithoutPermissionSnoozesTheJob(t *testing.T) {
 	ctx, name := begin(t)
 	cluster := conclavetest.Start(t, conclavetest.Options{})

@@ -26,27 +26,26 @@ type Job struct {
 	// ScheduledFor is the run time for which a schedule enqueued the job; otherwise zero.
 	ScheduledFor time.Time
 	// Awaited has the outcomes of the batches in [NewJob.After], sorted by name. A batch that had
-	// finished before the job was enqueued, or before all members ran 0.1.4, is absent.
+	// finished before the job was enqueued is absent.
 	Awaited []BatchOutcome
 	// LastAttempt means that the job is dead if this run fails. It can be true in several runs, after a
 	// snooze or a lost worker, and a job can die without its handler. So read it only to handle an error.
 	LastAttempt bool
 	// Snoozes counts the job's snoozes with a delay since it was enqueued, redriven or replaced, and
-	// EnqueuedAt is by the cluster's clock. Until all members run 0.1.7, both may be zero.
+	// EnqueuedAt is by the cluster's clock. It is zero if the cluster has not recorded it.
 	Snoozes    uint32
 	EnqueuedAt time.Time
 
-	queue       Queue // fixed to the session of the claim
-	claim       *pb.JobClaim
-	attempt     uint32
-	heartbeat   time.Duration
-	keepsResult bool
-	progress    *progress
-	result      []byte
-	resultErr   error // why a task's result could not be encoded
-	rejection   error // why the last completion failed
-	next        []NewJob
-	trace       traceContext // for next
+	queue     Queue // fixed to the session of the claim
+	claim     *pb.JobClaim
+	attempt   uint32
+	heartbeat time.Duration
+	progress  *progress
+	result    []byte
+	resultErr error // why a task's result could not be encoded
+	rejection error // why the last completion failed
+	next      []NewJob
+	trace     traceContext // for next
 	// freeSlot lets the worker take another job. Only its first call counts.
 	freeSlot func()
 	// offline is set only in the jobs of package conclavetest.
@@ -60,9 +59,9 @@ func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
 		Batch: taken.Job.GetBatch(), ScheduledFor: timeOf(taken.Job.GetScheduledMs()),
 		LastAttempt: taken.LastAttempt, Snoozes: taken.Snoozes, EnqueuedAt: timeOf(taken.EnqueuedMs),
 		queue: q, claim: &pb.JobClaim{Number: taken.Number, Token: taken.Token},
-		attempt: taken.Attempt, heartbeat: heartbeat, keepsResult: taken.Job.GetResultKeptMs() > 0,
+		attempt: taken.Attempt, heartbeat: heartbeat,
 	}
-	job.progress = &progress{claim: job.claim, canSave: taken.Progress != nil, value: taken.GetProgress()}
+	job.progress = &progress{claim: job.claim, value: taken.GetProgress()}
 	for _, it := range taken.Job.GetAwaited() {
 		job.Awaited = append(job.Awaited, BatchOutcome{Batch: it.Batch, Done: it.Done, Dead: it.Dead, Cancelled: it.Cancelled})
 	}
@@ -92,7 +91,7 @@ func (j *Job) Heartbeat(ctx context.Context) error {
 		return nil
 	}
 	extension := &pb.JobExtension{Claim: j.claim, TimeoutMs: millis(j.heartbeat)}
-	return j.report(ctx, &pb.FinishJobsRequest{Extensions: []*pb.JobExtension{extension}}, featureBasic)
+	return j.report(ctx, &pb.FinishJobsRequest{Extensions: []*pb.JobExtension{extension}})
 }
 
 // verdict is a handler's error that says what becomes of the job.

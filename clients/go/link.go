@@ -40,8 +40,6 @@ type link struct {
 	// users counts the attempts in progress, and the member while this is its link.
 	users atomic.Int64
 	login *loginAttempt // in progress; guarded by login.mu
-	// uploads has a slot for each large multiplexed call in progress.
-	uploads chan struct{}
 
 	mu    sync.Mutex
 	conns [lanes]*grpc.ClientConn
@@ -52,7 +50,7 @@ type link struct {
 
 // newLink returns a link with one user.
 func newLink(m *member) *link {
-	l := &link{member: m, created: time.Now(), streams: map[*grpc.ClientConn]int{}, uploads: make(chan struct{}, uploadsMax)}
+	l := &link{member: m, created: time.Now(), streams: map[*grpc.ClientConn]int{}}
 	l.life, l.end = context.WithCancel(context.Background())
 	return l.use()
 }

@@ -67,8 +67,7 @@ func LockDelay(delay time.Duration) LockOption { return func(r *lockRequest) { r
 
 // AtLeast sets a minimum hold: the lock is not granted again until this long after the grant, even if
 // it is unlocked or its session ends. At most 24 h; 0 means none. It needs one exclusive lock, and the
-// call fails with [ErrLockHeld] instead of waiting. Until all members run 0.1.5, it fails with
-// [ErrUpgradeUnfinished].
+// call fails with [ErrLockHeld] instead of waiting.
 func AtLeast(hold time.Duration) LockOption { return func(r *lockRequest) { r.atLeast = hold } }
 
 // Reentrant lets the same owner in the same session acquire the lock again while it holds it. The
@@ -145,10 +144,6 @@ func (sc scope) acquire(ctx context.Context, name string, options []LockOption, 
 }
 
 func (w *lockRequest) send(ctx context.Context, r request, g *grant) (*pb.AcquireResponse, error) {
-	if w.atLeast > 0 {
-		r.caller = r.onlyAs("Lock/Acquire@8")
-	}
-	// Members from before shared locks know only Acquire.
 	if w.isMutex() {
 		return pb.NewLockClient(r).Acquire(ctx, &pb.AcquireRequest{
 			Name: g.name, SessionId: r.session.id, Owner: g.owner, Party: g.party, Number: r.number,

@@ -292,10 +292,3 @@ func TestMinimumHoldRejectsBadInput(t *testing.T) {
 		is(t, errOf(client.Lock(ctx, name, conclave.AtLeast(time.Hour), option)), conclave.ErrInvalid)
 	}
 }
-
-func TestMinimumHoldIsNeverDroppedByAnOldMember(t *testing.T) {
-	ctx, name := begin(t)
-	client := connectToOldMember(t, "8")
-	is(t, errOf(client.Lock(ctx, name, conclave.AtLeast(time.Nanosecond))), conclave.ErrUpgradeUnfinished)
-	must(client.TryLock(ctx, name, conclave.AtLeast(0)))(t)
-}

@@ -2,6 +2,7 @@ package conclave
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -47,7 +48,10 @@ func (m *member) dial() *grpc.ClientConn {
 }
 
 func (m *member) tryDial() (*grpc.ClientConn, error) {
-	return grpc.NewClient("dns:///"+m.address, m.options...)
+	check := &versionCheck{}
+	conn, err := grpc.NewClient("dns:///"+m.address, append(slices.Clip(m.options), grpc.WithPerRPCCredentials(check))...)
+	check.conn = conn
+	return conn, err
 }
 
 // members chooses the link that serves a client's calls. Links that it returns must be released.
@@ -67,7 +71,7 @@ func newMembers(config *Config) (*members, error) {
 	// gRPC's default would leave a restarted member unused for up to two minutes.
 	reconnect := grpcbackoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
 	options := []grpc.DialOption{
-		grpc.WithTransportCredentials(transportSecurity(config)),
+		grpc.WithTransportCredentials(provable{transportSecurity(config)}),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: reconnect, MinConnectTimeout: 5 * time.Second}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(responseBytesMax)),
@@ -219,7 +223,7 @@ func (c *Client) followLeader(from *member, response any) {
 			l, status := c.members.linkOf(c.members.after(from, step)), &pb.StatusResponse{}
 			defer l.release()
 			failure := c.control().send(ctx, l, pb.Cluster_Status_FullMethodName, &pb.StatusRequest{}, status)
-			if failure == nil && status.GetHeader().GetMemberId() == leader {
+			if failure == nil && status.GetHeader().GetMemberId() == leader && isSupported(status.Version) {
 				c.members.move(from, l.member)
 			}
 		}()

@@ -108,7 +108,7 @@ func (m *membership) join(value []byte) error {
 			Count: uint32(m.slots.count), Value: value,
 		})
 	})
-	return orTooOld(err)
+	return err
 }
 
 // drain starts no more calls, and keeps the slots that are given up from returning.
@@ -134,13 +134,13 @@ func (m *membership) leave(lane lane, isDrain bool) error {
 			Name: m.slots.name, SessionId: s.id, Owner: m.owner, Number: r.number, Drain: isDrain,
 		})
 	})
-	return orTooOld(err)
+	return err
 }
 
 // abandonIfRefused takes the outcome of a leave or resignation.
 func (m *membership) abandonIfRefused(err error) {
 	// These mean that the session has nothing to give up.
-	for _, reason := range []Reason{ErrNotHolder, ErrPermissionDenied, ErrUpgradeUnfinished} {
+	for _, reason := range []Reason{ErrNotHolder, ErrPermissionDenied} {
 		if errors.Is(err, reason) {
 			return
 		}

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// mergedCallsMax is how many calls of one kind may be in flight before items gather. With only
+	// mergedCallsMax is how many calls of one queue may be in flight before items gather. With only
 	// one, a second caller would wait for two round trips.
 	mergedCallsMax = 4
 	// A merged call with this many items or bytes is full, and is sent at once.
@@ -20,34 +20,28 @@ const (
 	itemBytesMax = 8000
 )
 
-// mergeKind is what the items of one call have in common.
-type mergeKind struct {
-	queue string
-	needs feature
-}
-
 // merger combines a session's concurrent calls, since a command costs the cluster far more than an
 // item in it. No item waits for a timer or for another item, only for calls that are in flight.
 type merger[Item, Response any] struct {
 	session *Session
 	lane    lane
-	send    func(context.Context, request, mergeKind, []Item) (Response, error)
+	send    func(context.Context, request, string, []Item) (Response, error)
 	// strip returns the smallest item that the cluster accepts in the place of this one.
 	strip func(Item) Item
 
 	mu       sync.Mutex
-	backlogs map[mergeKind]*backlog[Item, Response]
+	backlogs map[string]*backlog[Item, Response]
 }
 
 func newMerger[Item, Response any](
-	s *Session, lane lane, send func(context.Context, request, mergeKind, []Item) (Response, error), strip func(Item) Item,
+	s *Session, lane lane, send func(context.Context, request, string, []Item) (Response, error), strip func(Item) Item,
 ) *merger[Item, Response] {
 	return &merger[Item, Response]{
-		session: s, lane: lane, send: send, strip: strip, backlogs: map[mergeKind]*backlog[Item, Response]{},
+		session: s, lane: lane, send: send, strip: strip, backlogs: map[string]*backlog[Item, Response]{},
 	}
 }
 
-// backlog holds the unsent items of one kind.
+// backlog holds the unsent items of one queue.
 type backlog[Item, Response any] struct {
 	unsent     []*part[Item, Response]
 	bytes      int
@@ -76,36 +70,36 @@ type part[Item, Response any] struct {
 
 // submit sends an item, and returns the response with the item's index in the request. The item must
 // not change afterwards. If ctx ends before the item joins a call, it is never sent.
-func (m *merger[Item, Response]) submit(ctx context.Context, kind mergeKind, item Item, bytes int, onSent func()) (response Response, index int, err error) {
+func (m *merger[Item, Response]) submit(ctx context.Context, queue string, item Item, bytes int, onSent func()) (response Response, index int, err error) {
 	p := &part[Item, Response]{ctx: ctx, item: item, bytes: bytes, onSent: onSent, done: make(chan struct{})}
 	if bytes <= itemBytesMax {
-		if m.join(kind, p) {
+		if m.join(queue, p) {
 			runtime.Gosched() // Goroutines that are ready to run may have items too.
-			m.flush(kind, func(b *backlog[Item, Response]) { b.isFlushDue = false })
+			m.flush(queue, func(b *backlog[Item, Response]) { b.isFlushDue = false })
 		}
-		if err := m.await(kind, p); err != nil {
+		if err := m.await(queue, p); err != nil {
 			return response, 0, err
 		} else if p.hasTurn {
-			defer m.endCall(kind)
+			defer m.endCall(queue)
 		} else if !p.isSplit {
 			return p.response, p.index, p.err
 		}
 	}
 	response, err = executeIn(ctx, m.session.scope, m.lane, func(r request) (Response, error) {
 		r.onSent = onSent
-		return m.send(ctx, r, kind, []Item{item})
+		return m.send(ctx, r, queue, []Item{item})
 	})
 	return response, 0, err
 }
 
 // join adds an unsent item, and reports whether its caller must flush.
-func (m *merger[Item, Response]) join(kind mergeKind, p *part[Item, Response]) bool {
+func (m *merger[Item, Response]) join(queue string, p *part[Item, Response]) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	b := m.backlogs[kind]
+	b := m.backlogs[queue]
 	if b == nil {
 		b = &backlog[Item, Response]{}
-		m.backlogs[kind] = b
+		m.backlogs[queue] = b
 	}
 	b.unsent, b.bytes = append(b.unsent, p), b.bytes+p.bytes
 	if b.isFlushDue || !b.maySend() {
@@ -131,28 +125,28 @@ func (b *backlog[Item, Response]) next() (parts []*part[Item, Response]) {
 	return parts
 }
 
-func (m *merger[Item, Response]) endCall(kind mergeKind) {
-	m.flush(kind, func(b *backlog[Item, Response]) { b.calls-- })
+func (m *merger[Item, Response]) endCall(queue string) {
+	m.flush(queue, func(b *backlog[Item, Response]) { b.calls-- })
 }
 
 // flush changes a backlog, and then starts the calls that it allows.
-func (m *merger[Item, Response]) flush(kind mergeKind, change func(*backlog[Item, Response])) {
+func (m *merger[Item, Response]) flush(queue string, change func(*backlog[Item, Response])) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	b := m.backlogs[kind]
+	b := m.backlogs[queue]
 	for change(b); b.maySend(); {
 		if parts := b.next(); len(parts) > 0 {
 			b.calls++
-			m.start(kind, parts)
+			m.start(queue, parts)
 		}
 	}
 	if b.calls == 0 && !b.isFlushDue {
-		delete(m.backlogs, kind)
+		delete(m.backlogs, queue)
 	}
 }
 
 // start needs the mutex. A merged call is retried until its last caller has left.
-func (m *merger[Item, Response]) start(kind mergeKind, parts []*part[Item, Response]) {
+func (m *merger[Item, Response]) start(queue string, parts []*part[Item, Response]) {
 	if len(parts) == 1 {
 		parts[0].hasTurn = true
 		close(parts[0].done)
@@ -170,8 +164,8 @@ func (m *merger[Item, Response]) start(kind mergeKind, parts []*part[Item, Respo
 	}
 	go func() {
 		defer cancel()
-		response, err := m.sendMerged(ctx, kind, parts)
-		m.endCall(kind)
+		response, err := m.sendMerged(ctx, queue, parts)
+		m.endCall(queue)
 		for i, p := range parts {
 			p.response, p.index, p.err = response, i, copyOf(err)
 			// Any one item may have caused a rejection.
@@ -182,7 +176,7 @@ func (m *merger[Item, Response]) start(kind mergeKind, parts []*part[Item, Respo
 }
 
 // await waits until the part is done, or returns the error of its context.
-func (m *merger[Item, Response]) await(kind mergeKind, p *part[Item, Response]) error {
+func (m *merger[Item, Response]) await(queue string, p *part[Item, Response]) error {
 	select {
 	case <-p.done:
 		return nil
@@ -197,7 +191,7 @@ func (m *merger[Item, Response]) await(kind mergeKind, p *part[Item, Response]) 
 	}
 	if p.leave != nil {
 		p.leave()
-	} else if b := m.backlogs[kind]; b != nil {
+	} else if b := m.backlogs[queue]; b != nil {
 		if i := slices.Index(b.unsent, p); i >= 0 {
 			b.unsent, b.bytes = slices.Delete(b.unsent, i, i+1), b.bytes-p.bytes
 		}
@@ -205,7 +199,7 @@ func (m *merger[Item, Response]) await(kind mergeKind, p *part[Item, Response]) 
 	return m.session.client.explain(interrupted(p.ctx, p.leave != nil), nil)
 }
 
-func (m *merger[Item, Response]) sendMerged(ctx context.Context, kind mergeKind, parts []*part[Item, Response]) (Response, error) {
+func (m *merger[Item, Response]) sendMerged(ctx context.Context, queue string, parts []*part[Item, Response]) (Response, error) {
 	items := make([]Item, len(parts))
 	for i, p := range parts {
 		items[i] = p.item
@@ -218,9 +212,9 @@ func (m *merger[Item, Response]) sendMerged(ctx context.Context, kind mergeKind,
 				}
 			}
 		}
-		response, err := m.send(ctx, r, kind, items)
+		response, err := m.send(ctx, r, queue, items)
 		if MayHaveApplied(err) && ctx.Err() == nil && !errors.Is(err, ErrSessionLost) {
-			return m.resolve(ctx, r, kind, items, err)
+			return m.resolve(ctx, r, queue, items, err)
 		}
 		return response, err
 	})
@@ -229,7 +223,7 @@ func (m *merger[Item, Response]) sendMerged(ctx context.Context, kind mergeKind,
 // resolve learns the outcome of a call whose retry was rejected, perhaps by a proxy for its size,
 // while an earlier attempt may have applied. Once withdrawn, a request can no longer apply, and
 // any request with its ID gets its response.
-func (m *merger[Item, Response]) resolve(ctx context.Context, r request, kind mergeKind, items []Item, rejection error) (none Response, err error) {
+func (m *merger[Item, Response]) resolve(ctx context.Context, r request, queue string, items []Item, rejection error) (none Response, err error) {
 	if r.withdraw() != nil {
 		return none, rejection
 	}
@@ -237,7 +231,7 @@ func (m *merger[Item, Response]) resolve(ctx context.Context, r request, kind me
 	for i, item := range items {
 		stripped[i] = m.strip(item)
 	}
-	response, err := m.send(ctx, r, kind, stripped)
+	response, err := m.send(ctx, r, queue, stripped)
 	if errors.Is(err, errCancelled) || errors.Is(err, ErrQueueFull) {
 		return none, withoutEffect(rejection)
 	} else if err != nil {

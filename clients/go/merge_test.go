@@ -162,9 +162,10 @@ func TestOnlySmallPutsWithoutAGroupGather(t *testing.T) {
 	s := newStalled(t)
 	s.stallPuts(s.ctx)
 	s.gather(s.ctx, conclave.NewJob{Body: make([]byte, 7900)})
-	s.put(s.ctx, conclave.NewJob{Body: make([]byte, 8000)})
 	s.put(s.ctx, conclave.NewJob{Group: "group"})
-	eventually(t, func() bool { return s.info().Ready == conclave.MergedCallsMax+2 })
+	eventually(t, func() bool { return s.info().Ready == conclave.MergedCallsMax+1 })
+	// This one cannot pass the mute proxy: it is too large for a channel, and so waits for the member's version.
+	equal(t, conclave.IsMergeable(&pb.NewJob{Queue: s.name, Body: make([]byte, 8000)}), false)
 	s.proxy.cut()
 }
 

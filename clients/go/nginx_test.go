@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"conclave.example/conclave"
+	"conclave.example/conclave/conclavetest"
 )
 
 const nginxConfig = `daemon off; master_process off; pid nginx.pid; events {}
@@ -115,10 +116,6 @@ func TestOnlyTheRequestThatAProxyRejectsFails(t *testing.T) {
 		})
 		q := client.Queue(name + limit)
 		is(t, errOf(q.Put(ctx, conclave.NewJob{Body: make([]byte, tooLarge)})), conclave.ErrTooLarge)
-		// A put with Attempts exists only on the channel. One of these has an odd size.
-		for _, size := range []int{tooLarge, tooLarge - 1} {
-			is(t, errOf(q.Put(ctx, conclave.NewJob{Body: make([]byte, size), Attempts: 3})), conclave.ErrTooLarge)
-		}
 		// Together, these exceed the limit too.
 		body := make([]byte, min(tooLarge/3, 3500))
 		var puts []<-chan error
@@ -137,7 +134,9 @@ func TestOnlyTheRequestThatAProxyRejectsFails(t *testing.T) {
 func TestLoopsOutlastAProxys404(t *testing.T) {
 	ctx, name := begin(t)
 	flag := filepath.Join(t.TempDir(), "unrouted")
-	config := startNginx(t, fmt.Sprintf("if (-f %s) { return 404; }", flag))
+	p := startProxy(t)
+	p.redirect(&conclavetest.Cluster{Config: startNginx(t, fmt.Sprintf("if (-f %s) { return 404; }", flag))})
+	config := p.config
 	config.Session.TTL = 2 * time.Second
 	client, log := logging(t, config)
 	q, started := client.Queue(name), make(chan struct{}, 1)
@@ -145,6 +144,7 @@ func TestLoopsOutlastAProxys404(t *testing.T) {
 	session := must(client.Session(ctx))(t)
 
 	ok(t, os.WriteFile(flag, nil, 0o600))
+	p.cut() // The session's channel would outlast its route.
 	unimplemented := conclave.Reason("UNIMPLEMENTED")
 	is(t, connect(t, config).Queue(name).Work(ctx, handler), unimplemented)
 	is(t, errOf(q.Info(ctx)), unimplemented)

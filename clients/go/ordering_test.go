@@ -1,13 +1,9 @@
 package conclave_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"io"
-	"net"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -170,79 +166,4 @@ func TestLargeJobsOfABatchFitInTheirFrames(t *testing.T) {
 		ok(t, receive(t, put))
 	}
 	equal(t, must(client.BatchProgress(ctx, name))(t).Total, 6)
-}
-
-// ageing spoils one version in the names of calls, so that the member seems too old for them.
-type ageing struct {
-	io.Writer
-	version string
-}
-
-func (a ageing) Write(data []byte) (int, error) {
-	// No member will ever know it, since it is not a number. Its length keeps the frames valid.
-	unknown := strings.Repeat("?", len(a.version))
-	for _, method := range []string{"Put", "Finish", "Schedule", "SetPolicy", "ShowBatch", "Take"} {
-		data = bytes.ReplaceAll(data, []byte("Queue/"+method+"@"+a.version), []byte("Queue/"+method+"@"+unknown))
-	}
-	for _, method := range []string{"Election/Campaign", "Lock/Acquire"} {
-		data = bytes.ReplaceAll(data, []byte(method+"@"+a.version), []byte(method+"@"+unknown))
-	}
-	return a.Writer.Write(data)
-}
-
-func connectToOldMember(t *testing.T, lacking string) *conclave.Client {
-	return connect(t, oldMemberConfig(t, lacking))
-}
-
-func oldMemberConfig(t *testing.T, lacking string) conclave.Config {
-	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
-	t.Cleanup(func() { _ = listener.Close() })
-	go func() {
-		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
-			if member, err := net.Dial("tcp", shared.Config.Endpoints[0]); err == nil {
-				go func() { _, _ = io.Copy(ageing{member, lacking}, client); _ = member.Close() }()
-				go func() { _, _ = io.Copy(client, member); _ = client.Close() }()
-			}
-		}
-	}()
-	return conclave.Config{Endpoints: []string{listener.Addr().String()}}
-}
-
-func TestOldMemberNeverDropsUnorderedOrEvenIfFailed(t *testing.T) {
-	ctx, name := begin(t)
-	q := connectToOldMember(t, "7").Queue(name)
-	is(t, q.SetUnordered(ctx, true), conclave.ErrUpgradeUnfinished)
-	ok(t, q.SetUnordered(ctx, false))
-	waiter := conclave.NewJob{After: []string{name}, EvenIfFailed: true}
-	is(t, errOf(q.PutAll(ctx, waiter, conclave.NewJob{Batch: name})), conclave.ErrUpgradeUnfinished)
-
-	number := must(q.Put(ctx, conclave.NewJob{Attempts: 1}))(t)
-	job := receive(t, step(t, ctx, q, 1))
-	job.Then(waiter)
-	job.verdict <- nil
-	is(t, errOf(q.Result(ctx, number)), conclave.ErrJobDead)
-	equal(t, must(q.Info(ctx))(t).Totals.Put, 1)
-}
-
-func TestOldMemberNeverDropsAnOrderingOption(t *testing.T) {
-	ctx, name := begin(t)
-	client := connectToOldMember(t, "6")
-	q := client.Queue(name)
-	for _, job := range []conclave.NewJob{
-		{Batch: name}, {After: []string{name}}, {Key: "k", Replace: true}, {Attempts: 1},
-		{Attempts: 1, KeepResult: time.Hour, Body: make([]byte, 8<<10)},
-	} {
-		is(t, errOf(q.Put(ctx, job)), conclave.ErrUpgradeUnfinished)
-		is(t, errOf(q.Schedule(ctx, conclave.Schedule{Name: name, Every: time.Hour, Job: job})), conclave.ErrUpgradeUnfinished)
-	}
-	is(t, q.SetOrdering(ctx, &pb.QueueOrdering{Fair: new(true)}), conclave.ErrUpgradeUnfinished)
-	is(t, errOf(client.BatchProgress(ctx, name)), conclave.ErrUpgradeUnfinished)
-
-	ok(t, q.Configure(ctx, &pb.QueueSettings{AttemptsMax: new(uint32(1))}, nil))
-	number := put(t, ctx, q, "")
-	job := receive(t, step(t, ctx, q, 1))
-	job.Then(conclave.NewJob{Batch: name})
-	job.verdict <- nil
-	is(t, errOf(q.Result(ctx, number)), conclave.ErrJobDead)
-	equal(t, must(q.Info(ctx))(t).Totals.Put, 1)
 }

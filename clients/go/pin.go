@@ -80,7 +80,7 @@ func (p *pin) send(at Timestamp) error {
 	request := &pb.PinSafePointRequest{Name: p.name, SessionId: s.id, At: uint64(at)}
 	_, err := pb.NewSafePointClient(caller{client: s.client, life: s.life}).Pin(context.Background(), request)
 	s.noteError(err)
-	return orTooOld(err)
+	return err
 }
 
 // cover runs a transaction.

@@ -15,8 +15,8 @@ const progressBytesMax = 1024
 // with [ErrInvalid], and keeps the previous value, unless the new one encodes in at most 1,024 bytes.
 //
 // The latest value is saved about once a second, and with a failure, snooze or requeue. So after a crash, a
-// job repeats its last steps. If the cluster has no space for it, or until all members run 0.1.7, the value
-// is not saved, which the client logs once.
+// job repeats its last steps. If the cluster has no space for it, the value is not saved,
+// which the client logs once.
 func (j *Job) SetProgress(value any) error {
 	encoded, err := encodeJSON(value)
 	if err != nil {
@@ -66,8 +66,6 @@ func rawJSON(text string) json.RawMessage {
 // progress is the latest value of one attempt.
 type progress struct {
 	claim *pb.JobClaim
-	// canSave: all members knew about progress when the job was claimed.
-	canSave bool
 	// isScheduled: it is in a list of the sender, whose mutex guards this.
 	isScheduled bool
 
@@ -98,7 +96,7 @@ func (p *progress) get() string {
 func (p *progress) forReport() []*pb.JobProgress {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if !p.canSave || !p.isChanged {
+	if !p.isChanged {
 		return nil
 	}
 	return []*pb.JobProgress{{Claim: p.claim, Value: p.value}}

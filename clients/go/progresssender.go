@@ -23,7 +23,7 @@ const (
 )
 
 // progressWarnings keeps a client from logging for each job why its progress is not saved.
-type progressWarnings struct{ tooOld, noSpace, rejected sync.Once }
+type progressWarnings struct{ noSpace, rejected sync.Once }
 
 func (c *Client) noteDroppedProgress(response *pb.FinishJobsResponse) {
 	if dropped := response.GetProgressDropped(); len(dropped) > 0 {
@@ -48,12 +48,6 @@ type progressSender struct {
 
 // schedule has a value sent in the next round.
 func (ps *progressSender) schedule(p *progress) {
-	if client := ps.session.client; !p.canSave {
-		client.progressWarnings.tooOld.Do(func() {
-			client.config.Logger.Warn("conclave: the progress of jobs is not saved until all members run 0.1.7; finish the upgrade")
-		})
-		return
-	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if !p.isScheduled {
@@ -113,7 +107,7 @@ func (ps *progressSender) send(updates []*pb.JobProgress, sources []*progress) {
 	}
 	ctx, s := context.Background(), ps.session
 	response, err := execute(ctx, s.scope, func(r request) (*pb.FinishJobsResponse, error) {
-		return sendFinish(ctx, r, &pb.FinishJobsRequest{Progress: updates}, featureBasic)
+		return sendFinish(ctx, r, &pb.FinishJobsRequest{Progress: updates})
 	})
 	s.client.noteDroppedProgress(response)
 	if err != nil && s.life.Err() == nil {

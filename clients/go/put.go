@@ -33,9 +33,6 @@ type NewJob struct {
 	AttemptTimeout time.Duration
 	// KeepResult retains the finished job for [Queue.Result]. The default is the queue's.
 	KeepResult time.Duration
-
-	// Until all members run 0.1.3, a job with any further field fails with [ErrUpgradeUnfinished].
-
 	// Batch adds the job to a batch, which may span queues. Not with Key, and not in a schedule.
 	Batch string
 	// After holds the job until each of these batches, at most 16, has no unfinished job. An empty
@@ -48,9 +45,8 @@ type NewJob struct {
 	Replace bool
 	// Attempts limits the job's attempts. The default is the queue's.
 	Attempts uint32
-
 	// EvenIfFailed lets dead jobs of the batches in After count as finished; [Job.Awaited] tells how
-	// many died. Until all members run 0.1.4, it fails with [ErrUpgradeUnfinished].
+	// many died.
 	EvenIfFailed bool
 }
 
@@ -77,18 +73,18 @@ func (q Queue) PutAll(ctx context.Context, jobs ...NewJob) ([]uint64, error) {
 }
 
 func (q Queue) put(ctx context.Context, jobs []NewJob) ([]uint64, error) {
-	messages, needs, err := q.messages(jobs...)
+	messages, err := q.messages(jobs...)
 	if err != nil {
 		return nil, err
 	}
 	traced := traceOf(ctx).addTo(messages)
 	if len(messages) == 1 && q.guard == nil && isMergeable(messages[0]) {
 		// The request may outlive this call, after which the caller may reuse the body and headers.
-		return q.putMerged(ctx, mergedJob{proto.CloneOf(messages[0]), traced}, needs)
+		return q.putMerged(ctx, mergedJob{proto.CloneOf(messages[0]), traced})
 	}
 	response, err := execute(ctx, q.scope, func(r request) (*pb.PutJobsResponse, error) {
 		return sendTraced(traced, messages, func(jobs []*pb.NewJob) (*pb.PutJobsResponse, error) {
-			return sendPut(ctx, r, &pb.PutJobsRequest{Jobs: jobs, Guard: q.guard}, needs)
+			return sendPut(ctx, r, &pb.PutJobsRequest{Jobs: jobs, Guard: q.guard})
 		})
 	})
 	return response.GetNumbers(), err
@@ -114,12 +110,12 @@ func (job mergedJob) message() *pb.NewJob {
 	return job.plain
 }
 
-func (q Queue) putMerged(ctx context.Context, job mergedJob, needs feature) ([]uint64, error) {
+func (q Queue) putMerged(ctx context.Context, job mergedJob) ([]uint64, error) {
 	s, err := q.scope.session(ctx)
 	if err != nil {
 		return nil, err
 	}
-	response, i, err := s.puts.submit(ctx, mergeKind{job.plain.Queue, needs}, job, proto.Size(job.message()), nil)
+	response, i, err := s.puts.submit(ctx, job.plain.Queue, job, proto.Size(job.message()), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -127,9 +123,9 @@ func (q Queue) putMerged(ctx context.Context, job mergedJob, needs feature) ([]u
 }
 
 func newPutMerger(s *Session) *merger[mergedJob, *pb.PutJobsResponse] {
-	send := func(ctx context.Context, r request, kind mergeKind, jobs []mergedJob) (*pb.PutJobsResponse, error) {
+	send := func(ctx context.Context, r request, _ string, jobs []mergedJob) (*pb.PutJobsResponse, error) {
 		put := func(messages []*pb.NewJob) (*pb.PutJobsResponse, error) {
-			return sendPut(ctx, r, &pb.PutJobsRequest{Jobs: messages}, kind.needs)
+			return sendPut(ctx, r, &pb.PutJobsRequest{Jobs: messages})
 		}
 		// A rejected call of several jobs is split first, so that none loses its context for another.
 		if len(jobs) == 1 {
@@ -144,22 +140,15 @@ func newPutMerger(s *Session) *merger[mergedJob, *pb.PutJobsResponse] {
 	return newMerger(s, laneCalls, send, func(job mergedJob) mergedJob { return mergedJob{plain: &pb.NewJob{Queue: job.plain.Queue}} })
 }
 
-func sendPut(ctx context.Context, r request, put *pb.PutJobsRequest, needs feature) (*pb.PutJobsResponse, error) {
+func sendPut(ctx context.Context, r request, put *pb.PutJobsRequest) (*pb.PutJobsResponse, error) {
 	put.SessionId, put.Number = r.session.id, r.number
-	switch needs {
-	case featureOrdering, featureOutcomes:
-		r.caller = r.needing(needs, "Put")
-	case featureResults:
-		return pb.NewQueueClient(r).Submit(ctx, put)
-	}
 	return pb.NewQueueClient(r).Put(ctx, put)
 }
 
-// messages converts jobs, and tells what they need of a member.
-func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, needs feature, err error) {
+func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, err error) {
 	for _, job := range jobs {
 		if min(job.KeepKey, job.AttemptTimeout, job.KeepResult) < 0 {
-			return nil, 0, newError(ErrInvalid, "KeepKey, AttemptTimeout or KeepResult is negative")
+			return nil, newError(ErrInvalid, "KeepKey, AttemptTimeout or KeepResult is negative")
 		}
 		q.scope.client.checkDuration("NewJob.Delay", job.Delay)
 		q.scope.client.checkDuration("NewJob.KeepKey", job.KeepKey)
@@ -175,18 +164,7 @@ func (q Queue) messages(jobs ...NewJob) (messages []*pb.NewJob, needs feature, e
 		if !job.Due.IsZero() {
 			message.DueMs = uint64(max(job.Due.UnixMilli(), 1))
 		}
-		messages, needs = append(messages, message), max(needs, job.needs())
+		messages = append(messages, message)
 	}
-	return messages, needs, nil
-}
-
-func (job NewJob) needs() feature {
-	if job.EvenIfFailed {
-		return featureOutcomes
-	} else if job.Batch != "" || len(job.After) > 0 || job.Replace || job.Attempts > 0 {
-		return featureOrdering
-	} else if job.AttemptTimeout > 0 || job.KeepResult > 0 {
-		return featureResults
-	}
-	return featureBasic
+	return messages, nil
 }

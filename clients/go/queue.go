@@ -71,7 +71,7 @@ func errJobNotFound(number uint64) error {
 }
 
 // Cancel deletes a job, which ends the context of its handler. It reports whether the job was
-// unfinished. A job that is done keeps its key and its result, once all members run 0.1.4.
+// unfinished. A job that is done keeps its key and its result.
 //
 // It reaches a job of any queue. For a number from outside the program, use [JobRef.Cancel].
 func (q Queue) Cancel(ctx context.Context, number uint64) (bool, error) {
@@ -94,30 +94,25 @@ func (q Queue) Configure(ctx context.Context, settings *pb.QueueSettings, policy
 }
 
 // SetOrdering atomically changes the fields that are set. HaltOnDead and GroupConcurrency apply to
-// jobs that are enqueued from now on. Conflicting settings fail with [ErrInvalid]. Until all members
-// run 0.1.3, it fails with [ErrUpgradeUnfinished].
+// jobs that are enqueued from now on. Conflicting settings fail with [ErrInvalid].
 func (q Queue) SetOrdering(ctx context.Context, ordering *pb.QueueOrdering) error {
 	if err := q.rejectGuard("SetOrdering"); err != nil {
 		return err
 	}
 	request := &pb.SetQueuePolicyRequest{Queue: q.name, Ordering: ordering}
-	_, err := pb.NewQueueClient(q.scope.client.once().needing(featureOrdering, "SetPolicy")).SetPolicy(ctx, request)
+	_, err := pb.NewQueueClient(q.scope.client.once()).SetPolicy(ctx, request)
 	return err
 }
 
 // SetUnordered makes groups serve only Fair and GroupConcurrency of [Queue.SetOrdering]: a delayed or
 // retrying job blocks nothing, and priorities apply within a group. It applies to jobs that are enqueued
 // from now on. A group's older, ordered jobs go before them only while they are ready. Turning it on
-// fails with [ErrInvalid] under HaltOnDead, and with [ErrUpgradeUnfinished] until all members run 0.1.4.
+// fails with [ErrInvalid] under HaltOnDead.
 func (q Queue) SetUnordered(ctx context.Context, unordered bool) error {
 	if err := q.rejectGuard("SetUnordered"); err != nil {
 		return err
 	}
-	conn := q.scope.client.once()
-	if unordered { // An old member may drop a false, since its cluster has no unordered queue.
-		conn = conn.needing(featureOutcomes, "SetPolicy")
-	}
-	_, err := pb.NewQueueClient(conn).SetPolicy(ctx, &pb.SetQueuePolicyRequest{Queue: q.name, Unordered: &unordered})
+	_, err := pb.NewQueueClient(q.scope.client.once()).SetPolicy(ctx, &pb.SetQueuePolicyRequest{Queue: q.name, Unordered: &unordered})
 	return err
 }
 

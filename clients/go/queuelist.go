@@ -31,9 +31,6 @@ func newQueueList(names []string) (list queueList, _ error) {
 	return list, nil
 }
 
-// hasSeveral reports whether its takes need apply version 10.
-func (list queueList) hasSeveral() bool { return len(list) > 1 }
-
 // after returns the list in which the queue that was served, and all before it, have moved to the end.
 func (list queueList) after(served string) queueList {
 	next := slices.Index(list, served) + 1

@@ -14,28 +14,17 @@ const resultBytesMax = 64 << 10
 // complete acknowledges the job, with its result and the jobs that follow it.
 func (j *Job) complete() (err error) {
 	defer func() { j.rejection = err }()
-	jobs, needs, err := j.queue.messages(j.next...)
+	jobs, err := j.queue.messages(j.next...)
 	if err != nil {
 		return err
+	} else if len(jobs) == 0 && j.queue.guard == nil {
+		return j.acknowledge(j.ack())
 	}
-	ack := j.ack()
-	// The result is sent even if the job had no retention, since the queue's may have been set since.
-	if hasResult(ack) {
-		needs = max(needs, featureResults)
-	}
-	if len(jobs) == 0 && j.queue.guard == nil {
-		err = j.acknowledge(ack, needs)
-	} else {
-		// It may be rejected as a whole, so it is not merged, and the worker waits for its response.
-		err = j.completeWith(jobs, ack, needs)
-	}
-	if hasResult(ack) && !j.keepsResult && (errors.Is(err, errUnimplemented) || errors.Is(err, ErrUpgradeUnfinished)) {
-		j.SetResult(nil) // The cluster is too old to keep results.
-		return j.complete()
-	}
-	return err
+	// It may be rejected as a whole, so it is not merged, and the worker waits for its response.
+	return j.completeWith(jobs, j.ack())
 }
 
+// ack has the result even if the job had no retention, since the queue's may have been set since.
 func (j *Job) ack() *pb.JobResult {
 	if j.resultErr != nil || len(j.result) > resultBytesMax {
 		return &pb.JobResult{Claim: j.claim, Dropped: true}
@@ -44,13 +33,13 @@ func (j *Job) ack() *pb.JobResult {
 }
 
 // completeWith completes the job in a request of its own, with its guard and the jobs that follow it.
-func (j *Job) completeWith(jobs []*pb.NewJob, ack *pb.JobResult, needs feature) error {
+func (j *Job) completeWith(jobs []*pb.NewJob, ack *pb.JobResult) error {
 	ctx, traced := context.Background(), j.trace.addTo(jobs)
 	return j.outcome(executeIn(ctx, j.queue.scope, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
 		return sendTraced(traced, jobs, func(jobs []*pb.NewJob) (*pb.FinishJobsResponse, error) {
 			finish := finishOf(ack)
 			finish.Jobs, finish.Guard = jobs, j.queue.guard
-			return sendFinish(ctx, r, finish, needs)
+			return sendFinish(ctx, r, finish)
 		})
 	}))
 }
@@ -71,15 +60,14 @@ func finishOf(acks ...*pb.JobResult) *pb.FinishJobsRequest {
 
 // acknowledge completes the job along with others. Its slot is free once the ack is on its way, so
 // the worker's next take does not wait for the response.
-func (j *Job) acknowledge(ack *pb.JobResult, needs feature) error {
-	kind := mergeKind{j.queue.name, needs}
-	response, _, err := j.queue.scope.fixed.acks.submit(context.Background(), kind, ack, len(ack.Result), j.freeSlot)
+func (j *Job) acknowledge(ack *pb.JobResult) error {
+	response, _, err := j.queue.scope.fixed.acks.submit(context.Background(), j.queue.name, ack, len(ack.Result), j.freeSlot)
 	return j.outcome(response, err)
 }
 
 func newAckMerger(s *Session) *merger[*pb.JobResult, *pb.FinishJobsResponse] {
-	send := func(ctx context.Context, r request, kind mergeKind, acks []*pb.JobResult) (*pb.FinishJobsResponse, error) {
-		return sendFinish(ctx, r, finishOf(acks...), kind.needs)
+	send := func(ctx context.Context, r request, _ string, acks []*pb.JobResult) (*pb.FinishJobsResponse, error) {
+		return sendFinish(ctx, r, finishOf(acks...))
 	}
 	return newMerger(s, laneReleases, send, func(ack *pb.JobResult) *pb.JobResult { return &pb.JobResult{Claim: ack.Claim} })
 }
@@ -97,31 +85,31 @@ func (j *Job) fail(v *verdict) error {
 		j.queue.scope.client.checkDuration("RetryAfter", *v.delay)
 		nack.DelayMs = new(millis(*v.delay))
 	}
-	return j.reportUnfinished(&pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}}, featureBasic)
+	return j.reportUnfinished(&pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}})
 }
 
 // release requeues the job as if it had never been claimed.
 func (j *Job) release() error {
-	return j.reportUnfinished(&pb.FinishJobsRequest{Releases: []*pb.JobClaim{j.claim}}, featureBasic)
+	return j.reportUnfinished(&pb.FinishJobsRequest{Releases: []*pb.JobClaim{j.claim}})
 }
 
 // reportUnfinished ends the claim of a job that may run again, and saves its latest progress in the same step.
-func (j *Job) reportUnfinished(finish *pb.FinishJobsRequest, needs feature) error {
+func (j *Job) reportUnfinished(finish *pb.FinishJobsRequest) error {
 	finish.Progress = j.progress.forReport()
-	err := j.report(context.Background(), finish, needs)
+	err := j.report(context.Background(), finish)
 	if finish.Progress != nil && errors.Is(err, ErrInvalid) {
 		// A proxy may limit the size of requests, and the job must not stay claimed over its progress.
 		j.queue.scope.client.noteRejectedProgress(err)
 		finish.Progress = nil
-		return j.report(context.Background(), finish, needs)
+		return j.report(context.Background(), finish)
 	}
 	return err
 }
 
 // report sends an update of the claim in a request of its own.
-func (j *Job) report(ctx context.Context, finish *pb.FinishJobsRequest, needs feature) error {
+func (j *Job) report(ctx context.Context, finish *pb.FinishJobsRequest) error {
 	return j.outcome(executeIn(ctx, j.queue.scope, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
-		response, err := sendFinish(ctx, r, finish, needs)
+		response, err := sendFinish(ctx, r, finish)
 		r.client.noteDroppedProgress(response)
 		return response, err
 	}))
@@ -136,13 +124,7 @@ func (j *Job) outcome(response *pb.FinishJobsResponse, err error) error {
 	return err
 }
 
-func sendFinish(ctx context.Context, r request, finish *pb.FinishJobsRequest, needs feature) (*pb.FinishJobsResponse, error) {
+func sendFinish(ctx context.Context, r request, finish *pb.FinishJobsRequest) (*pb.FinishJobsResponse, error) {
 	finish.SessionId, finish.Number = r.session.id, r.number
-	switch needs {
-	case featureOrdering, featureOutcomes, featureTenants:
-		r.caller = r.needing(needs, "Finish")
-	case featureResults:
-		return pb.NewQueueClient(r).Complete(ctx, finish)
-	}
 	return pb.NewQueueClient(r).Finish(ctx, finish)
 }

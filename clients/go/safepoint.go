@@ -9,8 +9,7 @@ import (
 )
 
 // SafePoint is a handle to the timestamp below which a store may delete old versions. That never passes
-// a pin or a hold, and only a restore lowers it. Until all members run 0.1.5, calls may fail with
-// [ErrUpgradeUnfinished].
+// a pin or a hold, and only a restore lowers it.
 type SafePoint struct {
 	scope scope
 	name  string
@@ -65,7 +64,7 @@ func (sp SafePoint) Hold(ctx context.Context, id string, at Timestamp, ttl time.
 			Name: sp.name, SessionId: r.session.id, Number: r.number, Id: id, At: uint64(at), TtlMs: millis(ttl),
 		})
 	})
-	return withUnitHint(orTooOld(err), "the ttl", ttl)
+	return withUnitHint(err, "the ttl", ttl)
 }
 
 // Release ends a hold, and reports whether it existed.
@@ -75,7 +74,7 @@ func (sp SafePoint) Release(ctx context.Context, id string) (bool, error) {
 			Name: sp.name, SessionId: r.session.id, Number: r.number, Id: id,
 		})
 	})
-	return response.GetReleased(), orTooOld(err)
+	return response.GetReleased(), err
 }
 
 // Advance raises the safe point to keep before a fresh timestamp, or to the oldest pin or hold if that is
@@ -87,11 +86,11 @@ func (sp SafePoint) Advance(ctx context.Context, keep time.Duration) (Timestamp,
 	sp.scope.client.checkDuration("the keep of SafePoint.Advance", keep)
 	request := &pb.AdvanceSafePointRequest{Name: sp.name, KeepMs: millis(keep)}
 	response, err := pb.NewSafePointClient(sp.scope.client.idempotent()).Advance(ctx, request)
-	return Timestamp(response.GetSafePoint()), orTooOld(err)
+	return Timestamp(response.GetSafePoint()), err
 }
 
 // Get returns the safe point, which is 0 until it first advances. It is linearizable.
 func (sp SafePoint) Get(ctx context.Context) (Timestamp, error) {
 	response, err := pb.NewSafePointClient(sp.scope.client.reading()).Show(ctx, &pb.ShowSafePointRequest{Name: sp.name})
-	return Timestamp(response.GetInfo().GetSafePoint()), orTooOld(err)
+	return Timestamp(response.GetInfo().GetSafePoint()), err
 }

@@ -122,18 +122,6 @@ func TestHoldOutlivesItsClient(t *testing.T) {
 	is(t, gc.Hold(ctx, "backup", at, time.Hour), conclave.ErrTimestampTooOld)
 }
 
-func TestSessionPinsOnceItsMemberIsUpgraded(t *testing.T) {
-	ctx, name := begin(t)
-	client, g := gated(t)
-	gc := client.SafePoint(name)
-	g.isOld.Store(true)
-	for _, err := range []error{collectDuring(ctx, gc), errOf(gc.Advance(ctx, 0)), errOf(gc.Get(ctx))} {
-		is(t, err, conclave.ErrUpgradeUnfinished)
-	}
-	g.isOld.Store(false)
-	ok(t, collectDuring(ctx, gc))
-}
-
 func TestSafePointRejectsBadInput(t *testing.T) {
 	ctx, name := begin(t)
 	client := shared.Client(t)

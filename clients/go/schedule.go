@@ -26,20 +26,12 @@ func (q Queue) Schedule(ctx context.Context, schedule Schedule) ([]time.Time, er
 	if err := q.rejectGuard("Schedule"); err != nil {
 		return nil, err
 	}
-	jobs, needs, err := q.messages(schedule.Job)
+	jobs, err := q.messages(schedule.Job)
 	if err != nil {
 		return nil, err
 	}
 	q.scope.client.checkDuration("Schedule.Every", schedule.Every)
-	conn := q.scope.client.idempotent()
-	declare := pb.NewQueueClient(conn).Schedule
-	switch needs {
-	case featureOrdering, featureOutcomes:
-		declare = pb.NewQueueClient(conn.needing(needs, "Schedule")).Schedule
-	case featureResults:
-		declare = pb.NewQueueClient(conn).Declare
-	}
-	response, err := declare(ctx, &pb.ScheduleJobRequest{
+	response, err := pb.NewQueueClient(q.scope.client.idempotent()).Schedule(ctx, &pb.ScheduleJobRequest{
 		Name: schedule.Name, Job: jobs[0], Cron: schedule.Cron, Zone: schedule.Zone,
 		EveryMs: millis(schedule.Every), RunMissed: schedule.RunMissed,
 	})

@@ -68,7 +68,7 @@ func DeadOnly() Condition {
 // finish first. They have only the first 100 bytes of their bodies, which may end inside a character.
 //
 // Other conditions than [BodyContains], [InGroup] and [HasKey] fail with [ErrInvalid], and so does a cancel or
-// redrive. Until all members run 0.1.7, the search fails with [ErrUpgradeUnfinished].
+// redrive.
 func Finished() Condition {
 	return func(search *pb.FindJobsRequest) error {
 		search.Finished = true
@@ -111,9 +111,8 @@ func (q Queue) Find(ctx context.Context, conditions ...Condition) iter.Seq2[*pb.
 // has the exceptions. It is atomic only for up to 1,000 jobs: with an error it returns what it has done
 // so far, and another call cancels the rest.
 //
-// It fails with [ErrUpgradeUnfinished] on a member before 0.1.5. It may take any time, but fails with
-// [ErrUnavailable] if its member is lost or falls silent. See [MayHaveApplied] for whether more jobs
-// than those returned may have changed.
+// It may take any time, but fails with [ErrUnavailable] if its member is lost or falls silent. See
+// [MayHaveApplied] for whether more jobs than those returned may have changed.
 func (q Queue) CancelMatching(ctx context.Context, conditions ...Condition) (Matches, error) {
 	return q.changeMatching(ctx, pb.Queue_CancelMatching_FullMethodName, conditions)
 }
@@ -140,7 +139,7 @@ func (q Queue) changeMatching(ctx context.Context, method string, conditions []C
 	err = conn.Invoke(ctx, method, &pb.ChangeMatchingRequest{Search: search}, step)
 	slices.Sort(matches.Changed)
 	slices.Sort(matches.Skipped)
-	return matches, orTooOld(err)
+	return matches, err
 }
 
 func (q Queue) search(conditions []Condition) (*pb.FindJobsRequest, error) {
@@ -161,11 +160,7 @@ func (q Queue) searchToChange(method string, conditions []Condition) (*pb.FindJo
 	} else if len(conditions) == 0 {
 		return nil, newError(ErrInvalid, "%s needs at least one condition", method)
 	}
-	search, err := q.search(conditions)
-	if err == nil && search.Finished { // An old member would drop it, and change unfinished jobs.
-		return nil, newError(ErrInvalid, "%s cannot change finished jobs", method)
-	}
-	return search, err
+	return q.search(conditions)
 }
 
 // scan steps through a search until it is complete or visit returns false.
@@ -174,11 +169,9 @@ func (q Queue) scan(ctx context.Context, search *pb.FindJobsRequest, visit func(
 		step, err := pb.NewQueueClient(q.scope.client.reading()).Find(ctx, search)
 		if err != nil {
 			return err
-		} else if step.Finished != search.Finished { // An old member has dropped the field.
-			return memberTooOld()
 		}
 		for _, job := range step.Jobs {
-			if hasLabels(job.Job, search) && !visit(job) {
+			if !visit(job) {
 				return nil
 			}
 		}
@@ -196,10 +189,4 @@ func advance(search *pb.FindJobsRequest, step *pb.FindJobsResponse) bool {
 	}
 	search.After, search.UpTo = step.After, step.UpTo
 	return step.After != step.UpTo
-}
-
-// hasLabels checks the group, batch and key, since a member before 0.1.4 drops them from a search.
-func hasLabels(job *pb.Job, search *pb.FindJobsRequest) bool {
-	fits := func(label, wanted string) bool { return wanted == "" || label == wanted }
-	return fits(job.GetGroup(), search.Group) && fits(job.GetBatch(), search.Batch) && fits(job.GetKey(), search.Key)
 }

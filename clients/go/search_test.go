@@ -155,37 +155,12 @@ func TestRedriveTellsWhichJobsItSkipped(t *testing.T) {
 	same(t, found(t, ctx, q), dead[0], delayed)
 }
 
-// oldMember forwards searches as a member of 0.1.3 would serve them.
-type oldMember struct {
-	pb.UnimplementedQueueServer
-	real pb.QueueClient
-}
-
-func (m oldMember) Find(ctx context.Context, search *pb.FindJobsRequest) (*pb.FindJobsResponse, error) {
-	search.Group, search.Batch, search.Key, search.Finished = "", "", "", false
-	return m.real.Find(ctx, search)
-}
-
 // serveAs returns the endpoint of a stand-in for a member.
 func serveAs(t *testing.T, member pb.QueueServer) string {
 	server := grpc.NewServer()
 	pb.RegisterQueueServer(server, member)
+	pb.RegisterClusterServer(server, onlyStatus{version: "0.1.7"})
 	return serveGRPC(t, server)
-}
-
-func TestOldMemberFindsOnlyMatchesAndChangesNone(t *testing.T) {
-	ctx, name := begin(t)
-	client := shared.Client(t)
-	old := serveAs(t, oldMember{real: pb.NewQueueClient(client.Conn())})
-	q := connect(t, conclave.Config{Endpoints: []string{old}}).Queue(name)
-	numbers := putMany(t, ctx, client.Queue(name), conclave.NewJob{Group: "x"}, conclave.NewJob{Batch: name}, conclave.NewJob{Key: "x"})
-	for i, condition := range []conclave.Condition{conclave.InGroup("x"), conclave.InBatch(name), conclave.HasKey("x")} {
-		same(t, found(t, ctx, q, condition), numbers[i])
-	}
-	for _, err := range []error{errOf(q.CancelMatching(ctx, conclave.DeadOnly())), errOf(q.RedriveMatching(ctx, conclave.DeadOnly()))} {
-		is(t, err, conclave.ErrUpgradeUnfinished)
-		equal(t, conclave.MayHaveApplied(err), false)
-	}
 }
 
 // faltering reports some progress, and then ends its stream without the last response.

@@ -115,7 +115,9 @@ func openSession(ctx context.Context, conn caller, options SessionOptions) (*Ses
 	}
 	rand.Read(request.Secret)
 	sent := now()
-	opened, err := pb.NewSessionClient(conn).Open(ctx, request)
+	multiplexed := conn
+	multiplexed.isMultiplexed = true // That shows the server's version without a round trip of its own.
+	opened, err := pb.NewSessionClient(multiplexed).Open(ctx, request)
 	if err != nil {
 		return nil, 0, withoutEffect(err) // A session that nobody uses only expires.
 	}

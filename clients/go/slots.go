@@ -79,7 +79,7 @@ func (s Slots) Serve(ctx context.Context, value []byte, work func(context.Contex
 		}
 		if ctx.Err() != nil {
 			return nil
-		} else if errors.Is(err, ErrUpgradeUnfinished) || !s.scope.shouldRetry(err) {
+		} else if !s.scope.shouldRetry(err) {
 			return err
 		}
 		s.scope.client.config.Logger.Warn("conclave: not serving slots; joining again", "slots", s.name, "error", err)
@@ -102,7 +102,7 @@ func (s Slots) Owner(ctx context.Context, index int) (*Leader, error) {
 }
 
 // Transfer moves a slot, by default to the other member with the fewest, and returns its new owner.
-// It works like [Election.Transfer], and needs 0.1.5 on all members.
+// It works like [Election.Transfer].
 func (s Slots) Transfer(ctx context.Context, index int, options ...TransferOption) (*Leader, error) {
 	election, err := s.election(index)
 	if err != nil {
@@ -123,18 +123,18 @@ func (s Slots) election(index int) (Election, error) {
 // continues. It is safe to repeat.
 //
 // It fails with [ErrInvalid] if the value is unknown, [ErrNoSuccessor] if no other member could take the
-// slots, [ErrTransferFailed] if the value is resumed meanwhile, and [ErrUpgradeUnfinished] before 0.1.5.
+// slots, and [ErrTransferFailed] if the value is resumed meanwhile.
 func (s Slots) Drain(ctx context.Context, value []byte) error {
 	conn := caller{client: s.scope.client, life: s.scope.client.life, waits: true}
 	_, err := pb.NewSlotsClient(conn).Drain(ctx, &pb.DrainSlotsRequest{Name: s.name, Value: value})
-	return orTooOld(err)
+	return err
 }
 
 // Resume ends the drain and the bench of a value. It does not wait for slots to move.
 func (s Slots) Resume(ctx context.Context, value []byte) error {
 	request := &pb.DrainSlotsRequest{Name: s.name, Value: value, Resume: true}
 	_, err := pb.NewSlotsClient(s.scope.client.idempotent()).Drain(ctx, request)
-	return orTooOld(err)
+	return err
 }
 
 // Members returns the members in the order in which they joined. It is linearizable.
@@ -153,7 +153,7 @@ func (s Slots) Members(ctx context.Context) ([]SlotMember, error) {
 			})
 		}
 	}
-	return members, orTooOld(err)
+	return members, err
 }
 
 func indexesOf(listed []uint32) (indexes []int) {

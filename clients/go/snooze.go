@@ -2,7 +2,7 @@ package conclave
 
 // A handler that finds it too early for its job snoozes it, which uses no attempt. If a customer's server answers
 // "429, Retry-After: 60", that holds for all of the customer's jobs, so the handler snoozes the group. Only the
-// group's snooze needs a new member and write permission. A job must not stay claimed for lack of those, so if the
+// group's snooze needs write permission. A job must not stay claimed for lack of it, so if the
 // cluster rejects that snooze, the job alone is snoozed for the same time.
 
 import (
@@ -32,8 +32,8 @@ func Snooze(delay time.Duration) error {
 // job's group for delay. That is raised to one second, or cut to 24 hours. An ordered job keeps its place, and an
 // unordered one goes behind the jobs that already wait.
 //
-// Only the job is snoozed if it has no group, if the cluster has no space for the pause, if the user has lost write
-// permission for the queue, or until all members run 0.1.7.
+// Only the job is snoozed if it has no group, if the cluster has no space for the pause, or if the user has lost write
+// permission for the queue.
 func SnoozeGroup(delay time.Duration) error {
 	v := &verdict{delay: &delay, isSnoozed: true, isForGroup: true}
 	v.error = fmt.Errorf("snoozed with its group for %v", v.effectiveDelay())
@@ -53,25 +53,18 @@ func (v *verdict) effectiveDelay() time.Duration {
 
 func (j *Job) snooze(delay time.Duration) error {
 	snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: millis(delay)}
-	return j.reportUnfinished(&pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, featureResults)
+	return j.reportUnfinished(&pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}})
 }
 
 func (j *Job) snoozeGroup(delay time.Duration) error {
 	snooze := &pb.JobSnooze{Claim: j.claim, DelayMs: millis(delay), Group: true}
-	err := j.reportUnfinished(&pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}}, featureTenants)
-	// errRejected is from a proxy that refuses the channel, without which only the ordinary snooze can be sent.
-	for _, reason := range []Reason{ErrUpgradeUnfinished, ErrPermissionDenied, errRejected} {
-		if errors.Is(err, reason) {
-			j.queue.scope.client.noteRejectedGroupSnooze(j.Queue(), reason, err)
-			return j.snooze(delay)
-		}
+	err := j.reportUnfinished(&pb.FinishJobsRequest{Snoozes: []*pb.JobSnooze{snooze}})
+	if !errors.Is(err, ErrPermissionDenied) {
+		return err
 	}
-	return err
-}
-
-// noteRejectedGroupSnooze logs each reason once.
-func (c *Client) noteRejectedGroupSnooze(queue string, reason Reason, err error) {
-	if _, hasWarned := c.groupSnoozeWarnings.LoadOrStore(reason, true); !hasWarned {
-		c.config.Logger.Warn("conclave: cannot snooze a group; only its job is snoozed", "queue", queue, "error", err)
-	}
+	client := j.queue.scope.client
+	client.groupSnoozeWarning.Do(func() {
+		client.config.Logger.Warn("conclave: cannot snooze a group; only its job is snoozed", "queue", j.Queue(), "error", err)
+	})
+	return j.snooze(delay)
 }

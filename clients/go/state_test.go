@@ -132,7 +132,7 @@ func TestEndsOfClaimsArriveInAnyOrder(t *testing.T) {
 	}
 	cancel(1)
 	early, missing, listed, newer := claim(1), claim(2), claim(3), claim(4)
-	snapshot(10, &pb.SessionAttached{}) // from a member before 0.1.5
+	snapshot(10, &pb.SessionAttached{})
 	if s.grants.listedAt != 10 || len(s.claims.held) != 3 || len(s.claims.early) != earlyEndsMax {
 		t.Fatal(s.grants.listedAt, len(s.claims.held), len(s.claims.early))
 	}

@@ -38,8 +38,7 @@ var jobStates = map[pb.JobInfo_Status]JobState{
 	pb.JobInfo_RETRYING: JobRetrying, pb.JobInfo_DEAD: JobDead, pb.JobInfo_DONE: JobDone,
 }
 
-// JobStatus describes a job at one moment. What the cluster does not send is zero: until all members run
-// 0.1.7, that may be the snoozes, the progress, the times, and a finished job's group and key.
+// JobStatus describes a job at one moment. What the cluster does not send is zero.
 type JobStatus struct {
 	Number uint64
 	Status JobState

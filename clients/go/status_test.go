@@ -6,14 +6,11 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"slices"
-	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"conclave.example/conclave"
-	pb "conclave.example/conclave/conclavepb"
 	"conclave.example/conclave/conclavetest"
 )
 
@@ -185,45 +182,6 @@ func TestSearchOfFinishedJobsTakesSeveralSteps(t *testing.T) {
 	numbers := putMany(t, ctx, q, slices.Repeat([]conclave.NewJob{{Body: []byte("x"), KeepResult: time.Hour}}, 1100)...)
 	must(q.CancelMatching(ctx, conclave.BodyContains("x")))(t)
 	same(t, slices.Sorted(slices.Values(found(t, ctx, q, conclave.Finished()))), numbers...)
-}
-
-func TestOldMemberThatDropsFinishedFindsAndChangesNothing(t *testing.T) {
-	ctx, name := begin(t)
-	member := faltering{calls: new(atomic.Int32), end: func(context.Context) error { return nil }}
-	q := connect(t, conclave.Config{Endpoints: []string{serveAs(t, member)}}).Queue(name)
-	is(t, errOf(q.CancelMatching(ctx, conclave.Finished(), conclave.InGroup("ann"))), conclave.ErrInvalid)
-	is(t, errOf(q.RedriveMatching(ctx, conclave.Finished(), conclave.InGroup("ann"))), conclave.ErrInvalid)
-	equal(t, member.calls.Load(), 0)
-
-	old := serveAs(t, oldMember{real: pb.NewQueueClient(shared.Client(t).Conn())})
-	q = connect(t, conclave.Config{Endpoints: []string{old}}).Queue(name)
-	ok(t, findError(ctx, q))
-	is(t, findError(ctx, q, conclave.Finished()), conclave.ErrUpgradeUnfinished)
-}
-
-func TestOnlyNewCallsFailBeforeTheUpgrade(t *testing.T) {
-	ctx, name := begin(t)
-	client, log := logging(t, serveWith(t, ctx, "--hold-upgrade"))
-	q := client.Queue(name)
-	is(t, findError(ctx, q, conclave.Finished()), conclave.ErrUpgradeUnfinished)
-	is(t, q.SetGroupRate(ctx, hourly(1)), conclave.ErrUpgradeUnfinished)
-	is(t, q.PauseGroup(ctx, "a"), conclave.ErrUpgradeUnfinished)
-	is(t, client.Work(ctx, []string{name, "other"}, succeed), conclave.ErrUpgradeUnfinished)
-	snoozesOnlyItsJob(t, ctx, client.Queue("snoozed"))
-
-	job, jobs := q.Job(put(t, ctx, q, "")), step(t, ctx, q, 1)
-	for i, verdict := range []error{conclave.RetryAfter(0, errors.New("again")), conclave.Snooze(time.Millisecond), nil} {
-		attempt := receive(t, jobs)
-		equal(t, attempt.Progress() == nil, true)
-		ok(t, attempt.SetProgress(i))
-		equal(t, string(attempt.Progress()), strconv.Itoa(i))
-		equal(t, awaitStatus(t, ctx, job, conclave.JobClaimed).Progress == nil, true)
-		attempt.verdict <- verdict
-	}
-	must(job.Result(ctx))(t)
-	awaitStatus(t, ctx, job, conclave.JobDone)
-	isGone(t, ctx, client.Queue("other").Job(job.Number()))
-	equal(t, must(q.Job(must(q.Put(ctx, conclave.NewJob{Delay: time.Hour}))(t)).Cancel(ctx))(t), true)
-	equal(t, log.count("progress of jobs is not saved"), 1)
-	equal(t, log.count("cannot"), 0)
+	is(t, errOf(q.CancelMatching(ctx, conclave.Finished(), conclave.BodyContains("x"))), conclave.ErrInvalid)
+	is(t, errOf(q.RedriveMatching(ctx, conclave.Finished(), conclave.BodyContains("x"))), conclave.ErrInvalid)
 }

@@ -70,7 +70,7 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 			return handle(message)
 		})
 		if failure != nil {
-			failure = l.diagnose(attempt, failure)
+			failure = l.diagnose(failure)
 		}
 		disarm()
 		stop(nil)
@@ -100,7 +100,7 @@ func follow[T any](outer context.Context, c *Client, from source[T], handle func
 		if retries.giveUp(sent, failure) {
 			final := *failure // Concurrent calls share the failure of a login.
 			final.Reason, final.MayHaveApplied = ErrUnavailable, false
-			return &final
+			return c.orOldServer(&final, retries.oldServer)
 		}
 		previous = failure
 		if downSince.IsZero() {

@@ -92,5 +92,5 @@ func (e Election) Transfer(ctx context.Context, options ...TransferOption) (*Lea
 	// Without a term, a retry could depose the successor.
 	conn := caller{client: e.scope.client, life: e.scope.client.life, waits: true, isOnce: leader == nil}
 	response, err := pb.NewElectionClient(conn).Transfer(ctx, request)
-	return leaderOf(response.GetLeader()), orTooOld(err)
+	return leaderOf(response.GetLeader()), err
 }

@@ -55,13 +55,6 @@ func TestPriorityPreemptsALeader(t *testing.T) {
 	equal(t, preferred().IsSteppingDown(), false)
 }
 
-func TestPriorityIsNeverDroppedByAnOldMember(t *testing.T) {
-	ctx, name := begin(t)
-	election := connectToOldMember(t, "7").Election(name).PreemptAfter(time.Second)
-	is(t, errOf(election.WithPriority(1).Campaign(ctx, nil)), conclave.ErrUpgradeUnfinished)
-	must(election.Campaign(ctx, nil))(t)
-}
-
 func TestTransferLetsTheLeaderFinishAndCampaignAgain(t *testing.T) {
 	ctx, name := begin(t)
 	client, _ := lasting(t, shared.Config)

@@ -26,10 +26,9 @@ const (
 // keeps the error's text, the place of a panic, and the causes that the text lacks, in up to 1,024 bytes.
 //
 // ctx ends when the claim does: the job was cancelled, its attempt timed out, or the session was
-// lost. [context.Cause] tells which, or is [ErrClaimLost] if the reason did not arrive. Until all members
-// run 0.1.5, only the loss of the session ends it. A job may run more than once, so make its effects
-// idempotent. A handler that stops early must return an error, such as that of ctx, since nil completes a job
-// that is still claimed.
+// lost. [context.Cause] tells which, or is [ErrClaimLost] if the reason did not arrive. A job may
+// run more than once, so make its effects idempotent. A handler that stops early must return an error, such as
+// that of ctx, since nil completes a job that is still claimed.
 //
 // A handler that still runs 2 s after its claim has ended is logged, and another job takes its slot.
 // A worker abandons up to 100 such handlers at a time, or as many as its [Concurrency].
@@ -102,8 +101,7 @@ func (q Queue) Work(ctx context.Context, handler Handler, options ...WorkOption)
 // unless it has [InOrder], and priorities count only within a queue. [Job.Queue] tells a job's queue. Repeated
 // names are dropped.
 //
-// It needs write permission for all of the queues. With more than one, it fails with [ErrUpgradeUnfinished] until
-// all members run 0.1.7.
+// It needs write permission for all of the queues.
 func (sc scope) Work(ctx context.Context, queues []string, handler Handler, options ...WorkOption) error {
 	list, err := newQueueList(queues)
 	if err != nil {
@@ -226,7 +224,7 @@ func (w *worker) claimJobs() error {
 			w.start(job)
 		}
 		if err != nil && w.stopped.Err() == nil {
-			if !w.shouldRetry(err) {
+			if !w.scope.shouldRetry(err) {
 				return err
 			}
 			w.log.Warn("conclave: cannot claim jobs; retrying", "error", err)
@@ -234,12 +232,6 @@ func (w *worker) claimJobs() error {
 		}
 	}
 	return nil
-}
-
-// shouldRetry does not wait for the upgrade that several queues need, which may be weeks away.
-func (w *worker) shouldRetry(err error) bool {
-	lacksUpgrade := w.queues.hasSeveral() && errors.Is(err, ErrUpgradeUnfinished)
-	return !lacksUpgrade && w.scope.shouldRetry(err)
 }
 
 // reserve waits for a free slot and takes all that are free, up to takeMax. It returns 0 if the worker is stopped.
@@ -282,8 +274,8 @@ func (w *worker) sendTake(ctx context.Context, r request, free int) (jobs []*Job
 	take := &pb.TakeJobsRequest{
 		SessionId: r.session.id, Number: r.number, Max: uint32(free), TimeoutMs: millis(w.heartbeat), WaitMs: r.waitMs,
 	}
-	if w.queues.hasSeveral() {
-		take.Queues, r.caller = w.queues, r.needing(featureTenants, "Take")
+	if len(w.queues) > 1 {
+		take.Queues = w.queues
 	} else {
 		take.Queue = w.queues[0]
 	}
