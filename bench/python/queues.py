@@ -9,6 +9,7 @@ Celery's default settings and the pool `solo`, and reaches the server through de
 import argparse
 import multiprocessing
 import os
+import random
 import socket
 import statistics
 import subprocess
@@ -16,7 +17,7 @@ import sys
 import time
 import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any
@@ -66,11 +67,18 @@ def measure(producer: Any, worker_port: int, queues: int, jobs: int) -> float:
         worker.kill()
 
 
+def free_port() -> int:
+    """Below the range from which outgoing connections take theirs."""
+    while True:
+        port = random.SystemRandom().randrange(10_000, 30_000)
+        with suppress(OSError), socket.create_server(("127.0.0.1", port)):
+            return port
+
+
 @contextmanager
 def delayed(port: int, delay_ms: float) -> Iterator[int]:
     """The port of a proxy that adds this much to a round trip."""
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        near = unused.getsockname()[1]
+    near = free_port()
     script = Path(__file__).with_name("delay.py")
     with subprocess.Popen([sys.executable, script, str(delay_ms), f"{near}:{port}"]) as proxy:
         try:

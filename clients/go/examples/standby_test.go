@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -48,12 +49,17 @@ func balancerCommand(t *testing.T, name string, at [3]string) []string {
 	return []string{binary, "-p", directory, "-e", "stderr", "-c", write(t, directory, "nginx.conf", fmt.Sprintf(nginxConfig, config))}
 }
 
+// freeAddresses returns ports below the range from which outgoing connections take theirs.
 func freeAddresses(t *testing.T) (addresses [3]string) {
-	for i := range addresses {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
+	for found, attempts := 0, 0; found < len(addresses); attempts++ {
+		listener, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", 13_000+rand.N(7_000)))
+		if err != nil && attempts < 100 {
+			continue
+		}
 		ok(t, err)
 		defer listener.Close()
-		addresses[i] = listener.Addr().String()
+		addresses[found] = listener.Addr().String()
+		found++
 	}
 	return addresses
 }

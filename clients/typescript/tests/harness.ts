@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { type ChildProcess, execFile, spawn } from "node:child_process";
+import { randomInt } from "node:crypto";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
-import { type AddressInfo, createServer } from "node:net";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, type TestContext } from "node:test";
@@ -32,12 +33,19 @@ export async function aborted(signal: AbortSignal): Promise<void> {
   await eventually("an aborted signal", () => signal.aborted);
 }
 
-/** Two local addresses that were free a moment ago. */
+let nextPort = randomInt(13_000, 19_000);
+
+/** Two free local addresses, below the range from which outgoing connections take their ports. */
 async function freeAddresses(): Promise<string[]> {
-  const servers = [1, 2].map(() => createServer().listen(0, "127.0.0.1"));
-  await Promise.all(servers.map((it) => once(it, "listening")));
-  const addresses = servers.map((it) => `127.0.0.1:${(it.address() as AddressInfo).port}`);
-  await Promise.all(servers.map((it) => once(it.close(), "close")));
+  const addresses: string[] = [];
+  while (addresses.length < 2) {
+    const port = nextPort++;
+    const server = createServer().listen(port, "127.0.0.1");
+    if (await once(server, "listening").catch(() => false)) {
+      await once(server.close(), "close");
+      addresses.push(`127.0.0.1:${port}`);
+    }
+  }
   return addresses;
 }
 

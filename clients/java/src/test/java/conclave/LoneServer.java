@@ -1,8 +1,6 @@
 package conclave;
 
 import java.io.IOException;
-import java.net.InetAddress;
-import java.net.ServerSocket;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.Map;
@@ -13,12 +11,8 @@ final class LoneServer implements AutoCloseable {
   private final Process process;
 
   LoneServer(Path directory, String... flags) throws IOException {
-    String peer;
-    try (ServerSocket first = freePort();
-        ServerSocket second = freePort()) {
-      endpoint = "127.0.0.1:" + first.getLocalPort();
-      peer = "http://127.0.0.1:" + second.getLocalPort();
-    }
+    endpoint = "127.0.0.1:" + Ports.free();
+    String peer = "http://127.0.0.1:" + Ports.free();
     String binary = System.getenv().getOrDefault("CONCLAVE_BINARY", "conclave");
     var builder = new ProcessBuilder(binary, "serve", "--name=lone", "--members=lone=" + peer);
     builder.command().add("--data-dir=" + directory.resolve("data"));
@@ -37,9 +31,5 @@ final class LoneServer implements AutoCloseable {
   @Override
   public void close() {
     process.destroyForcibly().onExit().join();
-  }
-
-  private static ServerSocket freePort() throws IOException {
-    return new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1"));
   }
 }

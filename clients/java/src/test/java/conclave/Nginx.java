@@ -1,8 +1,6 @@
 package conclave;
 
 import java.io.IOException;
-import java.net.InetAddress;
-import java.net.ServerSocket;
 import java.nio.file.Files;
 import java.nio.file.Path;
 
@@ -30,9 +28,7 @@ final class Nginx implements AutoCloseable {
 
   /** It may not listen yet, which clients outlast. */
   Nginx(Path directory, int upstream) throws IOException {
-    try (var free = new ServerSocket(0, 1, InetAddress.getByName("127.0.0.1"))) {
-      port = free.getLocalPort();
-    }
+    port = Ports.free();
     Files.writeString(directory.resolve("nginx.conf"), CONFIGURATION.formatted(port, upstream));
     process =
         new ProcessBuilder("nginx", "-p", directory.toString(), "-e", "log", "-c", "nginx.conf")
