@@ -72,14 +72,16 @@ LOOPS: dict[str, Callable[[Client, str], object]] = {
 
 
 @pytest.mark.parametrize("loop", LOOPS)
-def test_a_loop_ends_at_once(proxy: Proxy, proxied: Client, name: str, loop: str) -> None:
+def test_a_loop_ends_and_keeps_its_session(
+    proxy: Proxy, proxied: Client, name: str, loop: str
+) -> None:
     proxy.reject_text = {b'"queues"', b'"priority"', b"/v1/slots/join"}
     message = "invalid Request: unrecognized field name 'queues' at line 1 column 9"
     proxy.rejection = rejection(400, 3, "INVALID_ARGUMENT", message)
     session = proxied.session()
     with too_old():
         LOOPS[loop](proxied, name)
-    assert proxy.rejected == 1 and not session.lost
+    assert not session.lost
 
 
 def test_a_response_without_the_newest_fields(

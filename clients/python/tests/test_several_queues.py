@@ -135,12 +135,8 @@ def test_a_worker_asks_for_all_queues_at_once_again_after_a_refusal(
 
 @pytest.mark.parametrize(
     "error",
-    [
-        rejection(401, 16, "LOGIN_OVER"),
-        response(404, {"message": "no route"}),
-        rejection(409, 9, "UPGRADE_UNFINISHED"),
-    ],
-    ids=["late token", "proxy without a route", "unfinished upgrade"],
+    [rejection(401, 16, "LOGIN_OVER"), response(404, {"message": "no route"})],
+    ids=["late token", "proxy without a route"],
 )
 def test_a_passing_rejection_does_not_make_a_worker_ask_each_queue(
     proxy: Proxy, name: str, tmp_path: Path, takes: list[Json], error: bytes

@@ -4,8 +4,8 @@ One take can name up to 100 queues, and then costs no more than a take for one. 
 refuses it as a whole if one of the queues is forbidden.
 
 So after a refusal, the consumer makes one take for each queue. Its first take after a minute tries
-the lists again. A refusal has claimed nothing, so switching is safe. An outage, a rejected login or
-an unfinished upgrade is no refusal, since it is not the fault of one queue.
+the lists again. A refusal has claimed nothing, so switching is safe. An outage or a rejected login
+is no refusal, since it would fail any take.
 """
 
 import math
@@ -70,7 +70,6 @@ class Takes:
 
     def _fall_back_or_raise(self, error: Error) -> None:
         fails_any_take = isinstance(error, Unavailable | Unrouted | SessionLost | Unauthenticated)
-        fails_any_take |= error.reason == "UPGRADE_UNFINISHED"
         if fails_any_take or self._engine.is_closed or self._in_order:
             raise error
         self._together.close()
