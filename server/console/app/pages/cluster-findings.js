@@ -80,7 +80,7 @@ const space = () => {
   return space_notices
     .filter(({ limit }) => limit !== "quota" || !alarms.includes("NOSPACE"))
     .map(({ kind, summary, remedy }) => ({
-      tone: kind === "upgrade" || kind === "history" ? "warning" : "danger",
+      tone: kind === "history" ? "warning" : "danger",
       title: capitalized(summary),
       detail: `${capitalized(remedy)}.`.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part)),
     }));
