@@ -1,4 +1,4 @@
-//! Measures the Rust client with its defaults, through calls that every release since 0.1.5 has.
+//! Measures the Rust client with its defaults.
 //! `bench/run rust-client` builds it with two versions of the client.
 //!
 //! Arguments: the endpoints, and the seconds for each case. Prints lines of the form `CASE RATE`.

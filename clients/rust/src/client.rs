@@ -31,7 +31,7 @@ use crate::{
         shared::{SessionSource, SharedSession},
     },
     transport::{
-        ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, Transport, pages,
+        ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, Transport, pages, version,
     },
 };
 
@@ -64,6 +64,14 @@ pub struct ServerStatus {
     pub endpoint: String,
     /// The server's response, or the error.
     pub status: Result<StatusResponse, Error>,
+}
+
+impl ServerStatus {
+    /// Whether the server has reported a version before 0.1.7. This client can then use only its
+    /// status and what etcd has too, such as keys and members.
+    pub fn is_too_old(&self) -> bool {
+        matches!(&self.status, Ok(status) if !version::is_supported(&status.version))
+    }
 }
 
 impl Client {

@@ -6,15 +6,14 @@ use tokio::task::JoinError;
 use tonic::{Code, Status, metadata::MetadataValue};
 use tonic_types::StatusExt as _;
 
-use crate::{session_state::LossReason, throttle};
+use crate::{session_state::LossReason, throttle, transport::version};
 
 /// The domain of the error details that Conclave servers send.
 pub(crate) const ERROR_DOMAIN: &str = "conclave.dev";
-/// The reason for a call that needs a newer version than some member runs.
-pub(crate) const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
+/// The reason for a call that the servers are too old for.
+const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
 /// How the message begins if a proxy rejects a request for its size.
 pub(crate) const TOO_LARGE: &str = "the request is too large";
-const OLDER_SERVER: &str = "the server is too old for this call; upgrade it";
 /// Follows the address of a server that knows nothing of a call's service.
 pub(crate) const WRONG_PORT: &str = "does not serve Conclave's client API; it may be a peer port, a \
     metrics port or another server, such as etcd. The client port is 2379 by default";
@@ -170,7 +169,8 @@ pub enum Error {
         /// How the lock was lost.
         message: String,
     },
-    /// Any other server error.
+    /// Any other server error. The reason `UPGRADE_UNFINISHED` means that the servers are too old: this
+    /// client needs 0.1.7 or later.
     #[error("{reason}: {message}")]
     Server {
         /// A stable, machine-readable reason, or the gRPC code.
@@ -255,16 +255,6 @@ impl Error {
         matches!(self, Error::Server { reason, .. } if reasons.contains(&reason.as_str()))
     }
 
-    /// For methods newer than the first release: maps `Unimplemented` to an outdated server.
-    pub(crate) fn of_newer_call(self) -> Error {
-        match self {
-            Error::Server { reason, message } if reason == "Unimplemented" => {
-                Error::older_server(&message)
-            }
-            error => error,
-        }
-    }
-
     /// The error of a read-only call, whose outcome is never unknown.
     pub(crate) fn of_read(self) -> Error {
         match self {
@@ -273,9 +263,14 @@ impl Error {
         }
     }
 
-    /// Whether a member is too old for the call.
-    pub(crate) fn is_upgrade_unfinished(&self) -> bool {
-        matches!(self, Error::Server { reason, .. } if reason == UPGRADE_UNFINISHED)
+    /// Whether the server has not looked at the request, because of the login or of its own version.
+    pub(crate) fn is_turned_away(&self) -> bool {
+        self.is_login_rejection() || self.is_old_server()
+    }
+
+    /// Whether the server is too old for this client.
+    pub(crate) fn is_old_server(&self) -> bool {
+        matches!(self, Error::Server { message, .. } if message.ends_with(version::TOO_OLD))
     }
 
     /// Whether the cluster has no space for the call.
@@ -284,31 +279,10 @@ impl Error {
         matches!(self, Error::Server { reason, .. } if reason == "NO_SPACE")
     }
 
-    pub(crate) fn older_server(cause: &str) -> Error {
-        Error::Server {
-            reason: UPGRADE_UNFINISHED.to_owned(),
-            message: older_server_message(cause),
-        }
+    pub(crate) fn old_server(message: String) -> Error {
+        let reason = UPGRADE_UNFINISHED.to_owned();
+        Error::Server { reason, message }
     }
-}
-
-/// A wrong port rejects a newer service just as an old server does, so the message names both.
-fn older_server_message(cause: &str) -> String {
-    if cause.ends_with(WRONG_PORT) {
-        format!("{cause}. If the address is right, {OLDER_SERVER}")
-    } else {
-        OLDER_SERVER.to_owned()
-    }
-}
-
-/// The status for a method that the server does not know.
-pub(crate) fn older_server_status(cause: &str) -> Status {
-    let details = tonic_types::ErrorDetails::with_error_info(UPGRADE_UNFINISHED, ERROR_DOMAIN, []);
-    Status::with_error_details(
-        Code::FailedPrecondition,
-        older_server_message(cause),
-        details,
-    )
 }
 
 /// How one attempt failed.
@@ -344,6 +318,10 @@ impl Failure {
         matches!(self, Failure::Rejected(error) if error.is_login_over())
     }
 
+    pub(crate) fn is_old_server(&self) -> bool {
+        matches!(self, Failure::Rejected(error) if error.is_old_server())
+    }
+
     /// Whether the server itself reported the failure. If not, it may hang or be down.
     pub(crate) fn is_of_server(&self) -> bool {
         match self {
@@ -372,6 +350,9 @@ impl Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
+        if version::is_too_old(&status) {
+            return Failure::Rejected(Error::old_server(version::TOO_OLD.to_owned()));
+        }
         if let Some(failure @ (AuthFailure::Again | AuthFailure::Unreached)) =
             AuthFailure::of(&status)
         {
@@ -440,10 +421,6 @@ fn rejection(reason: &str, message: String, details: &HashMap<String, String>) -
         "SESSION_CLOSED" => Error::SessionLost(LossReason::SessionClosed),
         "SESSION_SUPERSEDED" | "ATTACHMENT_CHANGED" => Error::SessionLost(LossReason::Superseded),
         "SESSION_REVOKED" => Error::SessionLost(LossReason::Revoked),
-        // An older server's message for an unknown call.
-        _ if message == "request: there is none that this server knows" => {
-            Error::older_server(&message)
-        }
         _ if reason.starts_with("INVALID_") => Error::InvalidArgument {
             reason: reason.to_owned(),
             message,

@@ -177,12 +177,6 @@ pub use session::state as session_state;
 pub use session::{Session, SessionOptions};
 pub use session_state::{FAILOVER_TTL_MIN, LossReason, Status};
 
-// Names of earlier releases.
-#[doc(hidden)]
-pub use {
-    GetResponse as Found, PutResponse as Written, QueueAdmin as Queues, WatchStream as Watching,
-};
-
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
 struct ReadmeExamples;

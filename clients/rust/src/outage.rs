@@ -27,7 +27,7 @@ use crate::{
 
 /// The pause between attempts to open a session, each of which retries for five seconds.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The pause between requests that a member is too old for, or that the cluster has no space for.
+/// The pause between requests that the cluster has no space for.
 pub(crate) const REJECTED_PAUSE: Duration = Duration::from_secs(5);
 /// The pause between calls while the token is rejected, which fail at once.
 pub(crate) const TOKEN_PAUSE: Duration = Duration::from_secs(1);
@@ -152,7 +152,7 @@ impl Client {
 
     /// Like [`stand_by`], but outlasts outages. It opens a session with these options, and a new
     /// one whenever that is lost; `campaign` creates the campaign for each. A campaign is retried
-    /// while the cluster has no space, and one with a priority until all members run 0.1.4 or later.
+    /// while the cluster has no space.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
@@ -303,7 +303,7 @@ impl Client {
                     tracing::warn!(%error, "campaigning again in a new session");
                     timeout(CLOSE_TIMEOUT, session.close()).await.ok();
                 }
-                Err(error) if error.is_upgrade_unfinished() || error.is_no_space() => {
+                Err(error) if error.is_no_space() => {
                     tracing::warn!(%error, "campaigning again after a pause");
                     timeout(CLOSE_TIMEOUT, session.close()).await.ok();
                     sleep(REJECTED_PAUSE).await;

@@ -29,7 +29,6 @@ use self::{
     admin::QueueAdmin,
     job::{Claim, Finish},
     job_ref::JobRef,
-    new_job::{has_options, version_of},
     set::QueueSet,
     work::Worker,
 };
@@ -42,10 +41,7 @@ use crate::{
         renewals::Renewable as _,
         shared::SessionSource,
     },
-    transport::{
-        Failed, impl_with_header,
-        multiplexer::{Renamed, named_calls},
-    },
+    transport::{Failed, impl_with_header, multiplexer::named_calls},
 };
 
 named_calls! {
@@ -271,18 +267,12 @@ async fn attempt_put(
     jobs: Vec<v1::NewJob>,
     guard: Option<Guard>,
 ) -> Result<v1::PutJobsResponse, Failed> {
-    let method = match version_of(&jobs) {
-        Some(6) => Some("Queue/Put@6"),
-        Some(_) => Some("Queue/Put@7"),
-        None => jobs.iter().any(has_options).then_some("Queue/Submit"),
-    };
     let call = PutJobsRequest {
         session_id: core.id(),
         number: Some(number),
         jobs,
         guard,
     };
-    let call = Renamed(method, call);
     long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call).await
 }
 
@@ -314,11 +304,6 @@ impl Finish {
 
     async fn send_with_fallback(mut self, core: &Core) -> Result<v1::FinishJobsResponse, Error> {
         match self.send_once(core).await {
-            Err(error) if self.are_results_optional && error.is_upgrade_unfinished() => {
-                let results = std::mem::take(&mut self.results);
-                self.acks.extend(results.iter().filter_map(|it| it.claim));
-                self.send_once(core).await
-            }
             Err(error)
                 if group_snooze::is_among(&self.snoozes) && group_snooze::can_fall_back(&error) =>
             {
@@ -330,14 +315,6 @@ impl Finish {
     }
 
     async fn send_once(&self, core: &Core) -> Result<v1::FinishJobsResponse, Error> {
-        let is_newer =
-            self.results.len() + self.snoozes.len() > 0 || self.jobs.iter().any(has_options);
-        let method = match version_of(&self.jobs) {
-            _ if group_snooze::is_among(&self.snoozes) => Some(group_snooze::METHOD),
-            Some(6) => Some("Queue/Finish@6"),
-            Some(_) => Some("Queue/Finish@7"),
-            None => is_newer.then_some("Queue/Complete"),
-        };
         let attempt = |number| {
             let call = FinishJobsRequest {
                 session_id: core.id(),
@@ -352,7 +329,6 @@ impl Finish {
                 snoozes: self.snoozes.clone(),
                 progress: self.progress.clone(),
             };
-            let call = Renamed(method, call);
             despite_rejected_login(long_poll(
                 core.transport(),
                 Some(LONG_CALL),

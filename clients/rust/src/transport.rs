@@ -16,6 +16,7 @@ mod resolver;
 pub(crate) mod routes;
 pub(crate) mod shutdown;
 mod unary;
+pub(crate) mod version;
 
 use std::{
     mem,
@@ -97,6 +98,8 @@ struct Servers {
     /// The same for a rejected token. It explains a lost session better than the later failure of
     /// a server that is down.
     login_over: Option<(Micros, String)>,
+    /// The last server that was too old, as a message, unless a server has responded since.
+    old_server: Option<String>,
     /// Whether a session has been opened, which shows that the login was set up correctly.
     has_had_session: bool,
 }
@@ -116,7 +119,7 @@ impl Failed {
             Failure::NotApplied { is_reached, .. } | Failure::Unknown { is_reached, .. } => {
                 !(is_reached && self.moved)
             }
-            _ => self.failure.is_login_over() && !self.moved,
+            _ => (self.failure.is_login_over() || self.failure.is_old_server()) && !self.moved,
         };
         if may_help {
             let age_min = RECONNECT_AFTER;
@@ -268,6 +271,7 @@ impl Transport {
             searched: None,
             failure: None,
             login_over: None,
+            old_server: None,
             has_had_session: false,
         };
         servers.connect_new(&runtime);
@@ -575,7 +579,7 @@ impl Transport {
 
     fn final_error(&self, last: Failure, may_have_applied: bool) -> Error {
         match last.into_error(may_have_applied) {
-            Error::Unreachable { message } => self.unreachable(message),
+            Error::Unreachable { message } => self.or_old_server(self.unreachable(message)),
             Error::OutcomeUnknown { message } => Error::OutcomeUnknown {
                 message: self.with_servers(&message),
             },
@@ -649,20 +653,57 @@ impl Transport {
                 },
                 moved: true,
             }),
-            Err(status) => {
-                let failure = self.failure_of(status);
-                let moved = self.note_failure(index, &failure);
-                Err(Failed { failure, moved })
-            }
+            Err(status) => Err(self.failed(index, status)),
         }
     }
 
-    /// Classifies the error of a call. Once the runtime has shut down, no retry can help.
-    pub(crate) fn failure_of(&self, status: Status) -> Failure {
-        if self.shutdown.has_happened() {
-            return Failure::Rejected(Error::RuntimeStopped);
+    /// Classifies and records the error of a call to `index`. Once the runtime has shut down, no retry
+    /// can help.
+    pub(crate) fn failed(&self, index: usize, status: Status) -> Failed {
+        let failure = if self.shutdown.has_happened() {
+            Failure::Rejected(Error::RuntimeStopped)
+        } else {
+            Failure::from(status)
+        };
+        if failure.is_old_server() {
+            return self.pass_over(index);
         }
-        Failure::from(status)
+        let moved = self.note_failure(index, &failure);
+        Failed { failure, moved }
+    }
+
+    /// Leaves a server that is too old. The call fails at once if all the others are too.
+    fn pass_over(&self, index: usize) -> Failed {
+        let now = clock::now();
+        self.change(|servers| {
+            let address = servers.routes.addresses().nth(index).unwrap_or_default();
+            let message = format!("{address}: {}", version::TOO_OLD);
+            servers.failure = Some((now, message.clone()));
+            servers.old_server = Some(message.clone());
+            let moved = servers.routes.avoid(index, now);
+            let failure = if servers.routes.avoids_all(now) {
+                Failure::Rejected(Error::old_server(message))
+            } else {
+                Failure::NotApplied {
+                    message,
+                    is_reached: true,
+                    leader: None,
+                }
+            };
+            Failed { failure, moved }
+        })
+    }
+
+    /// The error of a call that has given up. A server that is down must not hide that the others are
+    /// too old. If the client has had a session, it is probably only in an outage.
+    pub(crate) fn or_old_server(&self, error: Error) -> Error {
+        let servers = self.servers();
+        match (error, &servers.old_server) {
+            (Error::Unreachable { .. }, Some(message)) if !servers.has_had_session => {
+                Error::old_server(message.clone())
+            }
+            (error, _) => error,
+        }
     }
 
     /// Queries the servers in turn and switches to the leader. Returns whether it was found.
@@ -684,6 +725,7 @@ impl Transport {
         self.change(|servers| {
             servers.failure = None;
             servers.login_over = None;
+            servers.old_server = None;
             servers.routes.note_response(index, member);
             if leader == member || leader == 0 || servers.routes.current() != index {
                 return;
@@ -712,7 +754,7 @@ impl Transport {
     }
 
     /// Records a failure of the server at `index`. Returns whether the next call goes elsewhere.
-    pub(crate) fn note_failure(&self, index: usize, failure: &Failure) -> bool {
+    fn note_failure(&self, index: usize, failure: &Failure) -> bool {
         let now = clock::now();
         // A rejected login explains a lost session, whereas other rejections concern one call.
         if !matches!(failure, Failure::Rejected(error) if !error.is_login_rejection()) {

@@ -122,7 +122,7 @@ impl Client {
             history.has_more = page.next != 0;
             history.has_more_grants |= page.has_more_grants;
             history.complete_since_ms = page.complete_since_ms;
-            history.gaps = gaps(page.gaps, page.complete_since_ms);
+            history.gaps = page.gaps;
             if left == 0 || page.next == 0 {
                 return Ok(history);
             }
@@ -165,8 +165,7 @@ impl Client {
             let mut client = HistoryClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
             async move { client.list(request).await }
         };
-        let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-        page.map_err(Error::of_newer_call)
+        self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await
     }
 }
 
@@ -180,7 +179,7 @@ async fn callers(channel: Channel) -> Result<Callers, Error> {
     let response = response.map_err(|_| Error::Unreachable {
         message: "no response".to_owned(),
     })?;
-    let failed = |status| Failure::from(status).into_error(false).of_newer_call();
+    let failed = |status| Failure::from(status).into_error(false);
     let response = response.map_err(failed)?.into_inner();
     let member_id = response.header.map_or(0, |header| header.member_id);
     let others = response.members.into_iter();
@@ -198,18 +197,6 @@ async fn callers(channel: Channel) -> Result<Callers, Error> {
         callers: response.callers,
         others: others.collect(),
     })
-}
-
-/// Servers before 0.1.4 report only the end of the last gap.
-fn gaps(mut reported: Vec<HistoryGap>, until_ms: u64) -> Vec<HistoryGap> {
-    if reported.is_empty() && until_ms != 0 {
-        reported.push(HistoryGap {
-            since_ms: 0,
-            until_ms,
-            cause: "dropped".to_owned(),
-        });
-    }
-    reported
 }
 
 fn unix_ms(time: SystemTime) -> u64 {

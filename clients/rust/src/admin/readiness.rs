@@ -30,14 +30,13 @@ pub struct Readiness {
     pub result: Result<(), Error>,
     /// The names of the members to which the server has no connection.
     pub missing_members: Vec<String>,
-    /// The names of the voters, as far as the server knows. Empty before 0.1.5.
+    /// The names of the voters, as far as the server knows.
     #[doc(hidden)]
     pub voters: Vec<String>,
-    /// The ID of its cluster, in hexadecimal. `None` before 0.1.6.
+    /// The ID of its cluster, in hexadecimal.
     #[doc(hidden)]
     pub cluster_id: Option<String>,
-    /// If the server is ready, a text that identifies its term and its leader's process. `None`
-    /// before 0.1.6.
+    /// If the server is ready, a text that identifies its term and its leader's process.
     #[doc(hidden)]
     pub leader: Option<String>,
 }
@@ -75,7 +74,7 @@ async fn check(channel: Channel) -> Result<Response<HealthCheckResponse>, Status
     let mut health = HealthClient::new(channel);
     let service = "readyz".to_owned();
     match health.check(HealthCheckRequest { service }).await {
-        // An older server, or etcd.
+        // etcd knows no such service.
         Err(status) if status.code() == Code::NotFound => {
             health.check(HealthCheckRequest::default()).await
         }

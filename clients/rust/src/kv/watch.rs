@@ -33,7 +33,8 @@ use crate::{
     },
     namespace::Namespace,
     transport::{
-        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, RESPONSE_BYTES_MAX, Transport, WithHeader as _,
+        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, RESPONSE_BYTES_MAX, Transport,
+        WithHeader as _,
         connections::Api,
         idle_timeout::{LastActivity, Line},
         login::{Channel, Token},
@@ -352,8 +353,7 @@ impl Watcher {
             }
             Err((index, status)) => {
                 self.stream = None;
-                let failure = self.transport.failure_of(status);
-                let moved = self.transport.note_failure(index, &failure);
+                let Failed { failure, moved } = self.transport.failed(index, status);
                 if let Failure::Rejected(error) = failure {
                     return Err(self.end(error));
                 }

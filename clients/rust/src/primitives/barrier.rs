@@ -12,8 +12,7 @@ use crate::{
     error::Error,
     session::{Session, idempotent::execute_and_wait, window::log_if_lasting},
     transport::{
-        CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header,
-        multiplexer::{Renamed, named_calls},
+        CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header, multiplexer::named_calls,
         pages,
     },
 };
@@ -69,7 +68,7 @@ impl Barrier {
 
     /// Names the party that waits through this handle; at most 256 bytes. It replaces a waiting
     /// party of the same name, whose wait fails with [`Error::Cancelled`], so a process that is
-    /// killed and restarted counts once. All members must run 0.1.3 or later.
+    /// killed and restarted counts once.
     #[must_use = "this returns the named handle"]
     pub fn party(mut self, name: impl Into<String>) -> Barrier {
         self.party = name.into();
@@ -95,17 +94,13 @@ impl Barrier {
 
     async fn wait_within(&self, wait: Option<Duration>) -> Result<Opened, Error> {
         let core = self.session.core();
-        let method = (!self.party.is_empty()).then_some("Barrier/Wait@6");
-        let call = |number, wait_ms| {
-            let call = WaitBarrierRequest {
-                name: self.name.clone(),
-                session_id: core.id(),
-                number: Some(number),
-                parties: self.parties,
-                wait_ms,
-                party: self.party.clone(),
-            };
-            Renamed(method, call)
+        let call = |number, wait_ms| WaitBarrierRequest {
+            name: self.name.clone(),
+            session_id: core.id(),
+            number: Some(number),
+            parties: self.parties,
+            wait_ms,
+            party: self.party.clone(),
         };
         // Parties must wait at the same time, so each has a line of its own.
         static LINES: AtomicU64 = AtomicU64::new(0);
@@ -113,7 +108,7 @@ impl Barrier {
         let request = |wait| execute_and_wait(core, wait, call);
         let response = tokio::select! {
             biased;
-            opened = core.window.wait(line, wait, request) => opened.map_err(Error::of_newer_call)?,
+            opened = core.window.wait(line, wait, request) => opened?,
             never = log_if_lasting("barrier", &self.name) => never,
         };
         Ok(Opened {
@@ -138,8 +133,10 @@ impl Client {
                     client.list(request).await
                 }
             };
-            let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-            let mut page = page.map_err(Error::of_newer_call)?;
+            let mut page = self
+                .transport
+                .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+                .await?;
             page.more &= self.namespace.page(&mut page.barriers, |it| &it.name);
             Ok((page.barriers, page.more))
         };

@@ -34,8 +34,7 @@ use crate::{
     },
     session_state::LossReason,
     transport::{
-        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, impl_with_header,
-        multiplexer::{Renamed, named_calls},
+        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, impl_with_header, multiplexer::named_calls,
     },
 };
 
@@ -249,7 +248,7 @@ impl Pending {
             match self.acquire.acquire_ended(outcome) {
                 Next::Done(Ok(granted)) => return Ok(self.granted(session, granted)),
                 // The rejection says nothing about an earlier attempt, so dropping `self` cancels that.
-                Next::Done(Err(error)) if may_be_waiting && error.is_login_rejection() => {
+                Next::Done(Err(error)) if may_be_waiting && error.is_turned_away() => {
                     return Err(error);
                 }
                 Next::Done(Err(error)) => return Err(self.rejected(error)),
@@ -292,8 +291,6 @@ impl Pending {
                     party: self.contended.party.clone(),
                     at_least_ms: terms.at_least_ms,
                 };
-                let method = (terms.at_least_ms != 0).then_some("Lock/Acquire@8");
-                let request = Renamed(method, request);
                 let response = long_poll(self.core.transport(), wait, left, request).await?;
                 let AcquireResponse { header, key, token } = response;
                 Ok(granted(header, key, token))
@@ -324,8 +321,6 @@ impl Pending {
                     priority: terms.priority,
                     preempt_after_ms: terms.preempt_after_ms.filter(|_| terms.priority != 0),
                 };
-                let method = (terms.priority != 0).then_some("Election/Campaign@7");
-                let request = Renamed(method, request);
                 let response = long_poll(self.core.transport(), wait, left, request).await?;
                 let CampaignResponse { header, key, term } = response;
                 Ok(granted(header, key, term))
@@ -505,7 +500,7 @@ impl Held {
         let release = self.begin_release()?;
         let core = Arc::clone(self.session.core());
         let result = retry(&core, || release.attempt(&core)).await;
-        if !result.as_ref().is_err_and(Error::is_login_rejection) {
+        if !result.as_ref().is_err_and(Error::is_turned_away) {
             self.is_over = true;
             core.end_request(release.request);
         }

@@ -87,7 +87,7 @@ impl Campaign {
 
     /// Sets the priority; the default is 0. Waiting candidates with a higher one lead first, and
     /// ties are FIFO. No candidate overtakes one that uses etcd's API. An election with priorities
-    /// allows 256 other candidates. All members must run 0.1.4 or later.
+    /// allows 256 other candidates.
     ///
     /// Give each instance its own [value](Campaign::value). After its second expiry or
     /// [failure](Leadership::mark_failed) in ten minutes, it is benched: it waits without its priority
@@ -260,8 +260,7 @@ impl Leadership {
 
     /// Notes that the leader's work has failed. When it then resigns, or is dropped, the cluster
     /// counts a failure. A second one benches a value with a [priority](Campaign::priority), so that a
-    /// healthy candidate leads. Has no effect after a request to step down, or until all members run
-    /// 0.1.5.
+    /// healthy candidate leads. Has no effect after a request to step down.
     pub fn mark_failed(&self) {
         if !self.is_asked() {
             self.held.mark_failed();

@@ -208,8 +208,7 @@ impl LockRequest {
     /// then runs once. Time without a cluster leader lengthens the hold. Zero means none.
     ///
     /// It implies [`LockRequest::try_now`]. The request fails with [`Error::InvalidArgument`] above
-    /// 24 h, with a nonzero wait, or unless it is for one exclusive lock. All members must run
-    /// 0.1.5 or later.
+    /// 24 h, with a nonzero wait, or unless it is for one exclusive lock.
     pub fn at_least(mut self, time: Duration) -> LockRequest {
         let ms = time.as_nanos().div_ceil(1_000_000);
         self.terms.at_least_ms = ms.try_into().unwrap_or(u64::MAX);
@@ -257,7 +256,7 @@ impl LockRequest {
         let message = match (done, Box::pin(guard.release()).await) {
             (Ok(done), Ok(())) => return Ok(done),
             // The lock is still held, and its release continues in the background.
-            (Ok(done), Err(error)) if error.is_login_rejection() => return Ok(done),
+            (Ok(done), Err(error)) if error.is_turned_away() => return Ok(done),
             (Ok(_), Err(error)) => error.to_string(),
             (Err(loss), _) => loss,
         };
@@ -285,7 +284,6 @@ impl LockRequest {
             owner,
             party,
         };
-        // Older servers know only the single exclusive lock.
         let claim = if has_mode || !others.is_empty() {
             Claim::Set(std::iter::once(lock).chain(others).collect(), terms)
         } else {
@@ -417,8 +415,10 @@ impl Client {
             let mut client = LockClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
             client.deadlocks(v1::DeadlocksRequest {}).await
         };
-        let found = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-        let mut found = found.map_err(Error::of_newer_call)?;
+        let mut found = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
         let is_inside = |it: &Deadlock| it.waits.iter().all(|it| self.namespace.contains(&it.lock));
         found.deadlocks.retain(is_inside);
         Ok(Deadlocks {

@@ -18,7 +18,7 @@ use crate::{
     error::Error,
     namespace::Namespace,
     transport::{
-        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, RESPONSE_BYTES_MAX, Transport,
+        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, RESPONSE_BYTES_MAX, Transport,
         connections::Api,
         idle_timeout::probe,
         login::Channel,
@@ -135,13 +135,14 @@ impl Source for ObserverState {
                 continue;
             };
             let until = *deadline.get_or_insert_with(|| Instant::now() + CALL_TIMEOUT);
-            let failure = self.transport.failure_of(status);
-            let moved = self.transport.note_failure(index, &failure);
+            let Failed { failure, moved } = self.transport.failed(index, status);
             match failure.into_error(false) {
                 Error::Server { reason, .. } if reason == "REVISION_COMPACTED" => {
                     (self.reported, self.missed) = (0, true);
                 }
-                error if !error.is_retryable() || Instant::now() >= until => return Err(error),
+                error if !error.is_retryable() || Instant::now() >= until => {
+                    return Err(self.transport.or_old_server(error));
+                }
                 _ => {
                     self.transport.check_handshakes(began, false)?;
                     backoff.pause(moved).await;

@@ -39,8 +39,7 @@ impl_with_header! {
 }
 
 /// A session's handle to a safe point: a timestamp below which nobody reads. It never goes back, and
-/// never passes a pin or a hold. Created by [`Session::safe_point`]. All members must run 0.1.5 or
-/// later.
+/// never passes a pin or a hold. Created by [`Session::safe_point`].
 ///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
@@ -193,8 +192,10 @@ impl Client {
                 let request = v1::ListSafePointsRequest { after, limit: 0 };
                 async move { SafePointClient::new(line).list(request).await }
             };
-            let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-            let mut page = page.map_err(Error::of_newer_call)?;
+            let mut page = self
+                .transport
+                .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+                .await?;
             page.more &= self.namespace.page(&mut page.safe_points, |it| &it.name);
             Ok((page.safe_points, page.more))
         };
@@ -251,7 +252,7 @@ impl Client {
             async move { SafePointClient::new(line).release(request).await }
         };
         let response = self.transport.once(CALL_TIMEOUT, call).await;
-        Ok(response.map_err(Error::of_newer_call)?.released)
+        Ok(response?.released)
     }
 }
 
@@ -277,8 +278,7 @@ async fn show(transport: &Arc<Transport>, name: &str) -> Result<SafePointDetails
         let request = v1::ShowSafePointRequest { name };
         async move { SafePointClient::new(line).show(request).await }
     };
-    let shown = transport.read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await;
-    let shown = shown.map_err(Error::of_newer_call)?;
+    let shown = transport.read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call).await?;
     Ok(SafePointDetails {
         info: shown.info.ok_or_else(|| incomplete("info"))?,
         pins: shown.pins,

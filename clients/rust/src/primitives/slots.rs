@@ -197,7 +197,7 @@ impl Slots {
     }
 
     /// Moves a slot, once awaited, and returns its new owner. The cluster may then move another
-    /// slot to even out the shares. All members of the cluster must run 0.1.5 or later.
+    /// slot to even out the shares.
     ///
     /// # Errors
     /// As [`Client::transfer`], and [`Error::InvalidArgument`] if the index is not below the count.
@@ -207,7 +207,7 @@ impl Slots {
 
     /// Moves all slots away from the instance with this value, and waits until it owns none. It gets
     /// no slots until [`Slots::resume`], even if it restarts. Safe to retry; dropping the future
-    /// does not undo it. All members of the cluster must run 0.1.5 or later.
+    /// does not undo it.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the value is unknown. [`Error::Server`] with the reason
@@ -257,7 +257,7 @@ impl Slots {
 
 impl Client {
     /// Returns the slots with this name (1 to 1,019 bytes) and count (1 to 4,096). Sends no
-    /// request. All members of the cluster must run 0.1.4 or later.
+    /// request.
     pub fn slots(&self, name: impl Into<String>, count: u32) -> Slots {
         Slots {
             client: self.clone(),
@@ -299,8 +299,10 @@ impl Client {
                 client.list(request).await
             }
         };
-        let page = self.transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-        let mut page = page.map_err(Error::of_newer_call)?;
+        let mut page = self
+            .transport
+            .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
         page.more &= self.namespace.page(&mut page.slots, |it| &it.name);
         Ok(page)
     }

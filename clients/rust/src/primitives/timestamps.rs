@@ -92,7 +92,7 @@ impl Client {
     }
 
     /// Makes all timestamps that are requested afterwards higher than `above`. It cannot be undone.
-    /// Requires the `root` role when authentication is enabled, and all members to run 0.1.5 or later.
+    /// Requires the `root` role when authentication is enabled.
     ///
     /// # Errors
     /// [`Error::Server`] with the reason `TOO_FAR_AHEAD` if `above` is more than a day ahead of the
@@ -110,7 +110,7 @@ impl Client {
         let request = v1::RaiseTimestampsRequest { above, force };
         let call = |line| async move { OracleClient::new(line).raise(request).await };
         let raised = self.transport.retry(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call);
-        raised.await.map(drop).map_err(Error::of_newer_call)
+        raised.await.map(drop)
     }
 }
 

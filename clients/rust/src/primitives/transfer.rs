@@ -53,7 +53,7 @@ pub struct Transfer {
 
 impl Client {
     /// Asks the leader of an election to step down, once awaited, and waits until its successor
-    /// leads. All members must run 0.1.4 or later.
+    /// leads.
     ///
     /// # Errors
     /// [`Error::Server`] with the reason `NOT_TRANSFERABLE`, `NO_SUCCESSOR` or

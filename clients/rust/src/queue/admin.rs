@@ -31,16 +31,9 @@ use crate::{
     },
     transport::{
         ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, Transport,
-        impl_with_header,
-        multiplexer::{Renamed, named_calls},
-        pages,
+        impl_with_header, pages,
     },
 };
-
-named_calls! {
-    long
-    "Queue/Reschedule": RescheduleJobsRequest => RescheduleJobsResponse,
-}
 
 impl_with_header! {
     Native, v1: ConfigureQueueResponse,
@@ -182,15 +175,7 @@ impl QueueAdmin {
             settings: Some(settings),
             ..v1::SetQueuePolicyRequest::default()
         };
-        let call = |line| {
-            let request = request.clone();
-            async move { QueueClient::new(line).set_policy(request).await }
-        };
-        let set = self
-            .transport()?
-            .retry(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
-            .await;
-        set.map(drop).map_err(Error::of_newer_call)
+        self.set_options(request).await
     }
 
     /// Waits indefinitely until a job is completed, dead or cancelled. To get the result, or the
@@ -378,8 +363,7 @@ impl QueueAdmin {
     /// the jobs, so that they start from the beginning.
     ///
     /// # Errors
-    /// As [`QueueAdmin::reschedule`], and the reason `UPGRADE_UNFINISHED` until all members run 0.1.7
-    /// or later.
+    /// As [`QueueAdmin::reschedule`].
     pub async fn reschedule_and_clear_progress(
         &self,
         numbers: &[u64],
@@ -396,7 +380,7 @@ impl QueueAdmin {
     }
 
     /// Requeues those of these jobs that are dead, and resets their attempt counts. Returns their
-    /// numbers, in ascending order. Until all members run 0.1.4, waiting jobs become due too.
+    /// numbers, in ascending order.
     ///
     /// # Errors
     /// As [`QueueAdmin::reschedule`].
@@ -431,16 +415,10 @@ impl QueueAdmin {
         &self,
         request: v1::RescheduleJobsRequest,
     ) -> Result<v1::RescheduleJobsResponse, Error> {
-        let transport = self.transport()?;
-        if request.clear_progress {
-            let call = || Renamed(Some("Queue/Reschedule@10"), request.clone());
-            let attempt = |limit| transport.call(limit, call());
-            return transport.retry_until_applied(CALL_TIMEOUT, attempt).await;
-        }
         let call = |line| {
             let request = request.clone();
             async move { QueueClient::new(line).reschedule(request).await }
         };
-        transport.once(CALL_TIMEOUT, call).await
+        self.transport()?.once(CALL_TIMEOUT, call).await
     }
 }

@@ -1,11 +1,9 @@
 //! Snoozes that pause a job's whole group.
 //!
-//! A handler is told "Retry-After: 60" and snoozes its group. A member before 0.1.7 rejects that
-//! report, and so does any member if the worker has lost its write permission. The job would then
-//! fail, and use up an attempt.
+//! A handler is told "Retry-After: 60" and snoozes its group. The cluster rejects that report if the
+//! worker has lost its write permission. The job would then fail, and use up an attempt.
 //!
-//! **If the cluster rejects a group snooze for one of these reasons, the job alone is snoozed**, for
-//! the same time.
+//! **If the cluster denies a group snooze, the job alone is snoozed**, for the same time.
 
 use std::{sync::Once, time::Duration};
 
@@ -14,8 +12,6 @@ use conclave_proto::v1::{JobClaim, JobSnooze};
 use super::ms;
 use crate::error::Error;
 
-/// The name of a report with such a snooze. Under an older one, old members would drop the flag.
-pub(super) const METHOD: &str = "Queue/Finish@10";
 /// The range that the cluster enforces. It is applied here too, to hold for the ordinary snooze.
 const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_secs(86_400);
@@ -34,8 +30,7 @@ pub(super) fn is_among(snoozes: &[JobSnooze]) -> bool {
 
 /// Whether the cluster may accept an ordinary snooze after it has rejected that of a group.
 pub(super) fn can_fall_back(error: &Error) -> bool {
-    error.is_upgrade_unfinished()
-        || matches!(error, Error::Server { reason, .. } if reason == "PERMISSION_DENIED")
+    matches!(error, Error::Server { reason, .. } if reason == "PERMISSION_DENIED")
 }
 
 /// Makes the snoozes ordinary ones, and logs the cause once in a process.
@@ -44,8 +39,7 @@ pub(super) fn fall_back(snoozes: &mut [JobSnooze], error: &Error) {
     WARNED.call_once(|| {
         tracing::warn!(
             %error,
-            "snoozing only the job; pausing its group needs write permission for the queue, and \
-             all members to run 0.1.7 or later"
+            "snoozing only the job; pausing its group needs write permission for the queue"
         );
     });
     for snooze in snoozes {

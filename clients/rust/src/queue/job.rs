@@ -119,13 +119,12 @@ impl Job {
         self.is_last_attempt
     }
 
-    /// How often the job was snoozed with a delay, since it was enqueued, redriven or replaced. It is
-    /// 0 until all members run 0.1.7 or later.
+    /// How often the job was snoozed with a delay, since it was enqueued, redriven or replaced.
     pub fn snoozes(&self) -> u32 {
         self.snoozes
     }
 
-    /// When the job was enqueued, by the cluster's clock; `None` from a server before 0.1.7.
+    /// When the job was enqueued, by the cluster's clock; `None` if it was not recorded.
     pub fn enqueued_at(&self) -> Option<SystemTime> {
         date(self.enqueued_ms)
     }
@@ -141,8 +140,7 @@ impl Job {
     ///
     /// The latest value is saved about once a second, unless the client's runtime is blocked, and
     /// with a failure, a snooze or a release. So after a crash, a job repeats its last steps. A value
-    /// is not saved if the claim has ended, if the cluster has no space for it, or until all members
-    /// run 0.1.7 or later. The last two are logged.
+    /// is not saved if the claim has ended, or if the cluster has no space for it, which is logged.
     ///
     /// ```no_run
     /// use conclave_client::{Error, Job};
@@ -221,8 +219,7 @@ impl Job {
 
     /// Resolves when this claim has ended: the job was cancelled or reassigned, its attempt timed
     /// out, or the session is lost. Work should then stop, since reports no longer take effect. An
-    /// ack does not resolve it. Waiting makes no calls: the cluster announces the end, once all its
-    /// members run 0.1.5 or later.
+    /// ack does not resolve it. Waiting makes no calls: the cluster announces the end.
     pub async fn cancelled(&self) -> ClaimEnd {
         tokio::select! {
             biased;
@@ -403,7 +400,7 @@ impl Claim {
     /// its place, and an unordered one goes behind the jobs that already wait.
     ///
     /// Only the job is snoozed, for the same time, if it has no group, if there is no space for the
-    /// pause, without write permission for the queue, and until all members run 0.1.7 or later.
+    /// pause, and without write permission for the queue.
     ///
     /// # Errors
     /// As [`Claim::ack`]. A stale claim pauses nothing.
@@ -461,7 +458,6 @@ impl Claim {
 
     fn acked(&self, result: Bytes) -> Finish {
         let mut finish = Finish {
-            are_results_optional: !self.keeps_result(),
             ..Finish::default()
         };
         if result.is_empty() {
@@ -558,8 +554,6 @@ pub(crate) struct Finish {
     pub(crate) extensions: Vec<JobExtension>,
     pub(crate) releases: Vec<JobClaim>,
     pub(crate) results: Vec<JobResult>,
-    /// Whether plain acks may replace the results if the cluster is too old to store any.
-    pub(crate) are_results_optional: bool,
     pub(crate) snoozes: Vec<JobSnooze>,
     pub(crate) progress: Vec<JobProgress>,
     pub(crate) jobs: Vec<v1::NewJob>,

@@ -54,25 +54,20 @@ impl JobRef {
     }
 
     /// What has become of the job; `None` if it is gone. Linearizable. It has only the first 100
-    /// bytes of the body. A server before 0.1.7 sends no progress, snoozes or times, and nothing
-    /// about the group and key of a finished job.
+    /// bytes of the body.
     pub async fn status(&self) -> Result<Option<JobInfo>, Error> {
         // No job has this number, and the request would ask for a list.
         if self.number == 0 {
             return Ok(None);
         }
-        let mut info = match self.queues.short_job(self.number, BODY_BYTES).await {
+        let info = match self.queues.short_job(self.number, BODY_BYTES).await {
             Ok(Some(info)) => info,
             Ok(None) => return Ok(None),
             Err(Error::Server { reason, .. }) if reason == "PERMISSION_DENIED" => return Ok(None),
             Err(error) => return Err(error),
         };
-        let Some(job) = info.job.as_mut().filter(|job| job.queue == self.queue) else {
-            return Ok(None);
-        };
-        // A server before 0.1.7 sends all of it.
-        job.body.truncate(BODY_BYTES as usize);
-        Ok(Some(info))
+        let is_ours = info.job.as_ref().is_some_and(|job| job.queue == self.queue);
+        Ok(is_ours.then_some(info))
     }
 
     /// Waits until the job is completed, dead or cancelled. Returns [`JobOutcome::NotFound`] if it is

@@ -1,4 +1,4 @@
-//! A job to enqueue, and which of its options old members would drop.
+//! A job to enqueue.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -165,22 +165,4 @@ impl<T: Into<Bytes>> From<T> for NewJob {
     fn from(body: T) -> NewJob {
         NewJob::new(body)
     }
-}
-
-/// Whether a job has fields that need `Submit`, `Complete` or `Declare`.
-pub(crate) fn has_options(job: &v1::NewJob) -> bool {
-    job.attempt_timeout_ms != 0 || job.result_kept_ms != 0
-}
-
-/// The version that a method name needs for these jobs, as in `Queue/Put@6`.
-pub(crate) fn version_of(jobs: &[v1::NewJob]) -> Option<u32> {
-    let of_one = |job: &v1::NewJob| {
-        let is_staged = !job.batch.is_empty() || !job.after.is_empty();
-        if job.even_if_failed {
-            Some(7)
-        } else {
-            (is_staged || job.replace || job.attempts_max != 0).then_some(6)
-        }
-    };
-    jobs.iter().filter_map(of_one).max()
 }

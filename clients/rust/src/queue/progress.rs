@@ -37,8 +37,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Progress {
     claim: JobClaim,
-    /// False before apply version 10.
-    can_be_saved: bool,
     latest: Mutex<Latest>,
 }
 
@@ -57,7 +55,6 @@ struct Latest {
 pub(crate) struct Saver {
     /// `None` while no task sends. The entry of a job that is done keeps nothing alive.
     queued: Mutex<Option<Vec<Weak<Progress>>>>,
-    has_warned_of_version: AtomicBool,
     has_warned_of_space: AtomicBool,
 }
 
@@ -66,7 +63,6 @@ impl Progress {
     pub(super) fn new(claim: JobClaim, saved: Option<String>) -> Progress {
         Progress {
             claim,
-            can_be_saved: saved.is_some(),
             latest: Mutex::new(Latest {
                 value: saved.unwrap_or_default(),
                 ..Latest::default()
@@ -88,12 +84,7 @@ impl Progress {
         latest.is_changed = true;
         let was_queued = mem::replace(&mut latest.is_queued, true);
         drop(latest);
-        if !self.can_be_saved {
-            warn_once(
-                &core.progress.has_warned_of_version,
-                "the progress of jobs is not saved until all members run 0.1.7 or later",
-            );
-        } else if !was_queued {
+        if !was_queued {
             enqueue(core, Arc::downgrade(self));
         }
         Ok(())
@@ -103,7 +94,7 @@ impl Progress {
     /// already, since it may still be under way, or have been dropped.
     pub(super) fn for_report(&self) -> Option<JobProgress> {
         let latest = self.latest();
-        (self.can_be_saved && latest.is_changed).then(|| self.message(&latest))
+        latest.is_changed.then(|| self.message(&latest))
     }
 
     /// Reads the value for the saver. The next change queues it again.
@@ -128,10 +119,11 @@ impl Progress {
 impl Saver {
     /// Logs that the cluster had no space for a value, once in a session.
     pub(super) fn note_dropped(&self) {
-        warn_once(
-            &self.has_warned_of_space,
-            "the cluster has no space for the progress of a job, which keeps its previous value",
-        );
+        if !self.has_warned_of_space.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                "the cluster has no space for the progress of a job, which keeps its previous value"
+            );
+        }
     }
 
     fn take_round(&self) -> Vec<Weak<Progress>> {
@@ -202,10 +194,4 @@ pub(super) fn check(value: &str) -> Result<(), Error> {
         return Err(invalid("the progress is not valid JSON".to_owned()));
     }
     Ok(())
-}
-
-fn warn_once(has_warned: &AtomicBool, text: &str) {
-    if !has_warned.swap(true, Ordering::Relaxed) {
-        tracing::warn!("{text}");
-    }
 }

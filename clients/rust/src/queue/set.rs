@@ -36,8 +36,7 @@ const QUEUES_MAX: usize = 100;
 /// The queues that have ready jobs take turns, and clones share the turn. Priorities count only within
 /// a queue. Each queue applies its own limits, and one that is paused holds up no other.
 ///
-/// A take needs write permission for every queue. With more than one queue, it fails with the reason
-/// `UPGRADE_UNFINISHED` until all members run 0.1.7 or later, and so does a worker.
+/// A take needs write permission for every queue.
 ///
 /// ```no_run
 /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {

@@ -21,7 +21,7 @@ use crate::{
         },
         renewals::Renewable as _,
     },
-    transport::{Failed, multiplexer::Renamed},
+    transport::Failed,
 };
 
 /// A request for jobs. Await it to claim them. Created by [`Queue::take`](crate::Queue::take) or
@@ -167,7 +167,6 @@ impl PendingTake {
         left: Option<Duration>,
     ) -> impl Future<Output = Result<v1::TakeJobsResponse, Failed>> + use<> {
         let core = Arc::clone(self.session.core());
-        let method = (!self.call.queues.is_empty()).then_some("Queue/Take@10");
         let call = TakeJobsRequest {
             number: Some(core.number(self.request)),
             wait_ms: wait_ms(wait, left),
@@ -176,7 +175,7 @@ impl PendingTake {
         // The response may be large, so allow more time.
         let at_least = |time: Duration| time.max(LONG_CALL);
         let (wait, left) = (wait.map(at_least), left.map(at_least));
-        async move { long_poll(core.transport(), wait, left, Renamed(method, call)).await }
+        async move { long_poll(core.transport(), wait, left, call).await }
     }
 
     fn claims(&self, taken: v1::TakeJobsResponse) -> Vec<Claim> {

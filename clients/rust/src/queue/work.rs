@@ -52,7 +52,7 @@ const TRANSIENT_REASONS: [&str; 3] = ["TOO_MANY_WAITS", "TOO_MANY_JOBS", "NO_SPA
 /// every other task of its runtime. So move long computations to `spawn_blocking`.
 ///
 /// The cluster limits how many jobs a session gets at once that may have crashed their previous
-/// worker, so they cost the others few attempts. That needs all members to run 0.1.5 or later.
+/// worker, so they cost the others few attempts.
 ///
 /// What a handler logs with `tracing` is inside a span `job`, with the queue, the job's number and
 /// the attempt.
@@ -460,8 +460,6 @@ async fn take(queues: &QueueSet, free: usize) -> Result<Vec<Claim>, Error> {
 
 fn is_transient(error: &Error, queues: &QueueSet) -> bool {
     match error {
-        // A worker for several queues could otherwise be idle for as long as an upgrade is put off.
-        error if error.is_upgrade_unfinished() => queues.names().len() == 1,
         error if queues.source.transport().is_late_token(error) => true,
         Error::Server { reason, .. } => TRANSIENT_REASONS.contains(&&reason[..]),
         error => error.is_retryable() || matches!(error, Error::Cancelled),

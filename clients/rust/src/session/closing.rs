@@ -5,8 +5,7 @@
 //! close is repeated in the background, for up to a TTL, if its token is rejected. The same holds if
 //! its caller gives up, as loops do long before the client has passed over a hung server.
 //!
-//! A close that fails because no server has responded is not repeated. Programs written for 0.1.6
-//! may rely on that.
+//! A close that fails because no server has responded is not repeated.
 
 use std::{sync::Arc, time::Duration};
 

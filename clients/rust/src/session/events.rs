@@ -21,7 +21,6 @@ use tonic::Status;
 
 use crate::{
     clock,
-    error::Failure,
     session::{
         Core,
         grants::{Grants, NO_DEADLINE},
@@ -29,7 +28,8 @@ use crate::{
     },
     session_state::LossReason,
     transport::{
-        ATTEMPT_TIMEOUT, Backoff, RESPONSE_BYTES_MAX, Transport, connections::Api, login::Channel,
+        ATTEMPT_TIMEOUT, Backoff, Failed, RESPONSE_BYTES_MAX, Transport, connections::Api,
+        login::Channel,
     },
 };
 
@@ -88,9 +88,8 @@ impl Events {
                 backoff = Backoff::default();
                 continue;
             };
-            let failure = Failure::from(status);
+            let Failed { failure, moved } = transport.failed(index, status);
             tracing::debug!(?failure, "the session event stream failed");
-            let moved = transport.note_failure(index, &failure);
             backoff.pause(moved).await;
         }
     }

@@ -50,13 +50,14 @@ pub(crate) async fn withdraw(core: &Core, request: u64) -> Result<WithdrawRespon
 }
 
 /// Makes a rejected login a reason to retry, for an attempt that gives something up. If logins work
-/// again before the session is lost, nothing else would free what the session still holds.
+/// again before the session is lost, nothing else would free what the session still holds. The same
+/// goes for a server that is too old, since another one may replace it.
 pub(crate) fn despite_rejected_login<T>(
     attempt: impl Future<Output = Result<T, Failed>>,
 ) -> impl Future<Output = Result<T, Failed>> {
     attempt.or_else(async |mut failed| {
         if let Failure::Rejected(error) = &failed.failure
-            && error.is_login_rejection()
+            && error.is_turned_away()
         {
             failed.failure = Failure::NotApplied {
                 message: error.to_string(),
@@ -87,7 +88,7 @@ where
     };
     let result = retry(core, || attempt().inspect_err(note)).await;
     let is_over =
-        !(may_be_waiting.into_inner() && result.as_ref().is_err_and(Error::is_login_rejection));
+        !(may_be_waiting.into_inner() && result.as_ref().is_err_and(Error::is_turned_away));
     if is_over {
         core.end_request(request);
     }

@@ -48,7 +48,7 @@ impl Call {
     }
 
     /// Rejects unknown names, which serde would ignore: a typo must not select a default. Arguments
-    /// inside an `Option` or a newtype are not checked, since released programs may rely on that.
+    /// inside an `Option` or a newtype are not checked.
     pub(super) fn into_args<A: DeserializeOwned>(self) -> Result<A, Rejection> {
         let task = self.task;
         let reject =

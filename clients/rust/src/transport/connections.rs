@@ -23,6 +23,7 @@ use crate::transport::{
     multiplexer::{Call, Calls},
     resolver::Resolver,
     routes::TLS,
+    version::Proofs,
 };
 
 /// The default timeout for connecting, including the DNS lookup and the TLS handshake.
@@ -169,7 +170,9 @@ fn connect(
     timeouts: Timeouts,
     contact: Contact,
     resolver: Resolver,
-) -> transport::Channel {
+) -> (transport::Channel, Proofs) {
+    let proofs = Proofs::default();
+    let shared = proofs.clone();
     let has_tls = address.starts_with(TLS);
     let is_path = address.starts_with("unix://");
     // Use `http://` even with TLS, or tonic fails if the application enabled tonic's own TLS.
@@ -184,8 +187,17 @@ fn connect(
         .keep_alive_timeout(timeouts.ping)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    if is_path {
-        return endpoint.connect_timeout(timeouts.connect).connect_lazy();
+    if let Some(path) = address.strip_prefix("unix://").map(str::to_owned) {
+        let connect = move |_| {
+            let (path, contact, proofs) = (path.clone(), contact.clone(), shared.clone());
+            async move {
+                let stream = timeout(timeouts.connect, connect_path(path)).await??;
+                let stream = ContactStream::new(stream, contact, proofs.connected());
+                Ok::<_, io::Error>(TokioIo::new(stream))
+            }
+        };
+        let channel = endpoint.connect_with_connector_lazy(service_fn(connect));
+        return (channel, proofs);
     }
     if has_tls {
         let origin = address.parse();
@@ -199,6 +211,7 @@ fn connect(
         let mut dial = dial.clone();
         let tls = tls.clone();
         let contact = contact.clone();
+        let proofs = shared.clone();
         let connecting = async move {
             let host = url.host().unwrap_or_default().to_owned();
             let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -217,10 +230,22 @@ fn connect(
                 }
                 None => Stream::Plain(stream),
             };
-            Ok::<_, io::Error>(TokioIo::new(ContactStream::new(stream, contact)))
+            let stream = ContactStream::new(stream, contact, proofs.connected());
+            Ok::<_, io::Error>(TokioIo::new(stream))
         };
         // tonic's timeout is not a `ConnectError`, so the call would count as possibly applied.
         async move { timeout(timeouts.connect, connecting).await? }
     };
-    endpoint.connect_with_connector_lazy(service_fn(connect))
+    let channel = endpoint.connect_with_connector_lazy(service_fn(connect));
+    (channel, proofs)
+}
+
+#[cfg(unix)]
+async fn connect_path(path: String) -> io::Result<tokio::net::UnixStream> {
+    tokio::net::UnixStream::connect(path).await
+}
+
+#[cfg(not(unix))]
+async fn connect_path(_: String) -> io::Result<tokio::net::TcpStream> {
+    Err(io::Error::other("this system has no Unix sockets"))
 }

@@ -15,6 +15,8 @@ use tokio::{
     time::Instant,
 };
 
+use crate::transport::version::Connected;
+
 /// The offset of the type in an HTTP/2 frame, and the type of a server's first frame.
 const FRAME_TYPE: usize = 3;
 const SETTINGS: u8 = 4;
@@ -107,10 +109,11 @@ pub(crate) struct ContactStream<S> {
     is_new: bool,
     /// A write error on a new connection, held back until its cause has been read.
     broken: Option<io::Error>,
+    _connected: Connected,
 }
 
 impl<S: AsyncRead + Unpin> ContactStream<S> {
-    pub(crate) fn new(stream: S, contact: Contact) -> Self {
+    pub(super) fn new(stream: S, contact: Contact, connected: Connected) -> Self {
         // Do not attribute the previous connection's rejection to this one.
         contact.note(Known::Nothing);
         Self {
@@ -118,6 +121,7 @@ impl<S: AsyncRead + Unpin> ContactStream<S> {
             contact,
             is_new: true,
             broken: None,
+            _connected: connected,
         }
     }
 

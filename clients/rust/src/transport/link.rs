@@ -21,6 +21,7 @@ use crate::{
     transport::{
         contact::Contact,
         login::{Channel, Login},
+        version::Proofs,
     },
 };
 
@@ -31,7 +32,7 @@ const STREAMS_MAX: usize = 64;
 /// The connection to one address for one API.
 pub(crate) struct Link {
     /// Creates a connection, which is established on first use.
-    dial: Box<dyn Fn() -> transport::Channel + Send + Sync>,
+    dial: Box<dyn Fn() -> (transport::Channel, Proofs) + Send + Sync>,
     current: Mutex<Arc<Connection>>,
 }
 
@@ -58,7 +59,7 @@ pub(crate) struct Suspicion {
 
 impl Link {
     pub(crate) fn new(
-        dial: impl Fn() -> transport::Channel + Send + Sync + 'static,
+        dial: impl Fn() -> (transport::Channel, Proofs) + Send + Sync + 'static,
         contact: Contact,
         login: Option<Arc<Login>>,
         runtime: Handle,

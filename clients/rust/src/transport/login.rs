@@ -5,15 +5,23 @@
 //! again.
 
 use std::{
-    fs, io,
+    fs,
+    future::poll_fn,
+    io,
     path::{Path, PathBuf},
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
 
-use conclave_proto::etcd::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient};
+use conclave_proto::{
+    etcd::etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
+    v1::{StatusRequest, cluster_client::ClusterClient},
+};
 use futures_util::future::Either;
 use tokio::{
     runtime::Handle,
@@ -24,12 +32,17 @@ use tonic::{
     Code, Status,
     body::Body,
     codegen::{BoxFuture, Service, http},
+    metadata::MetadataMap,
     transport::{self, Error},
 };
 
 use crate::{
     error::{AUTH_FAILURE_HEADER, AuthFailure, describe},
-    transport::{contact::Contact, proxy},
+    transport::{
+        contact::Contact,
+        proxy,
+        version::{self, Guarded, Proof, Proofs},
+    },
 };
 
 /// Password verification is deliberately slow.
@@ -158,11 +171,7 @@ impl Login {
             name: user.clone(),
             password: password.clone(),
         };
-        let mut server = AuthClient::new(Channel {
-            server: server.clone(),
-            login: None,
-            _room: None,
-        });
+        let mut server = AuthClient::new(server.anonymous());
         let result = timeout(LOGIN_TIMEOUT, server.authenticate(request)).await;
         let silent = |_| {
             Err(Status::deadline_exceeded(
@@ -216,6 +225,7 @@ fn read_token(file: &Path) -> io::Result<Token> {
 #[derive(Clone, Debug)]
 struct Server {
     channel: transport::Channel,
+    proofs: Proofs,
     contact: Contact,
     /// Held during a login, so that each server handles one at a time.
     login_lock: Arc<Mutex<()>>,
@@ -227,6 +237,60 @@ impl Server {
         ResponseFuture {
             inner: self.channel.call(request),
             contact: self.contact.clone(),
+        }
+    }
+
+    fn anonymous(&self) -> Channel {
+        Channel {
+            server: self.clone(),
+            login: None,
+            _room: None,
+        }
+    }
+
+    /// Like [`Server::call`], but follows the rules of [`version`].
+    async fn call_if_supported(
+        mut self,
+        request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, Error> {
+        if !version::needs_proof(request.uri().path()) {
+            return self.call(request).await;
+        }
+        let proof = self.proofs.current();
+        if !proof.holds() {
+            // Give up the place in tonic's buffer, or many calls could leave none for the check.
+            self.channel = self.channel.clone();
+            if let Err(status) = self.check_version(request.headers().get(TOKEN)).await {
+                return Ok(status.into_http());
+            }
+            proof.give();
+            poll_fn(|context| self.channel.poll_ready(context)).await?;
+        }
+        let was_withheld = Arc::new(AtomicBool::new(false));
+        let guard = |body| Body::new(Guarded::new(body, proof, Arc::clone(&was_withheld)));
+        let response = self.call(request.map(guard)).await;
+        if was_withheld.load(Ordering::SeqCst) {
+            let mut status = Status::unavailable("the connection was replaced");
+            AuthFailure::Again.mark(&mut status);
+            return Ok(status.into_http());
+        }
+        response
+    }
+
+    async fn check_version(&self, token: Option<&http::HeaderValue>) -> Result<(), Status> {
+        let mut request = tonic::Request::new(StatusRequest {});
+        let headers = token.map(|token| (TOKEN, token.clone())).into_iter();
+        *request.metadata_mut() = MetadataMap::from_headers(headers.collect());
+        match ClusterClient::new(self.anonymous()).status(request).await {
+            Ok(status) if version::is_supported(&status.get_ref().version) => Ok(()),
+            Ok(_) => Err(Status::unimplemented(version::TOO_OLD)),
+            // The connection has failed, and the call was not sent.
+            Err(status) if std::error::Error::source(&status).is_some() => {
+                let mut status = Status::unavailable(describe(&status));
+                AuthFailure::Unreached.mark(&mut status);
+                Err(status)
+            }
+            Err(status) => Err(status),
         }
     }
 }
@@ -266,7 +330,7 @@ pub(crate) struct Channel {
 
 impl Channel {
     pub(crate) fn new(
-        channel: transport::Channel,
+        (channel, proofs): (transport::Channel, Proofs),
         contact: Contact,
         login: Option<Arc<Login>>,
         runtime: Handle,
@@ -275,6 +339,7 @@ impl Channel {
         Channel {
             server: Server {
                 channel,
+                proofs,
                 contact,
                 login_lock,
                 runtime,
@@ -285,9 +350,9 @@ impl Channel {
     }
 
     /// The same server and login on another connection.
-    pub(crate) fn with_connection(&self, connection: transport::Channel) -> Channel {
+    pub(crate) fn with_connection(&self, connection: (transport::Channel, Proofs)) -> Channel {
         let mut other = self.clone();
-        other.server.channel = connection;
+        (other.server.channel, other.server.proofs) = connection;
         other
     }
 
@@ -301,6 +366,11 @@ impl Channel {
 
     pub(crate) fn contact(&self) -> &Contact {
         &self.server.contact
+    }
+
+    /// The proof for the connection that a stream opened now would use.
+    pub(crate) fn proof(&self) -> Arc<Proof> {
+        self.server.proofs.current()
     }
 
     /// The same connection, for unauthenticated calls.
@@ -354,12 +424,15 @@ impl Service<http::Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let Some(login) = self.login.clone() else {
+        if self.login.is_none() && !version::needs_proof(request.uri().path()) {
             return Either::Left(self.server.call(request));
-        };
+        }
         // Use the instance that was polled ready, and leave the clone behind.
         let fresh = self.server.clone();
-        let mut server = std::mem::replace(&mut self.server, fresh);
+        let server = std::mem::replace(&mut self.server, fresh);
+        let Some(login) = self.login.clone() else {
+            return Either::Right(Box::pin(server.call_if_supported(request)));
+        };
         Either::Right(Box::pin(async move {
             let token = Arc::clone(&login).token(server.clone(), LOGIN_WAIT_PER_CALL);
             let token = match token.await {
@@ -369,7 +442,7 @@ impl Service<http::Request<Body>> for Channel {
             if let Token::Known(value) = &token {
                 request.headers_mut().insert(TOKEN, value.clone());
             }
-            let mut response = server.call(request).await?;
+            let mut response = server.call_if_supported(request).await?;
             if is_login_rejected(&response) {
                 let failure = http::HeaderValue::from_static(login.token_rejected(&token).text());
                 response.headers_mut().insert(AUTH_FAILURE_HEADER, failure);

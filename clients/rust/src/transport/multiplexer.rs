@@ -5,9 +5,9 @@
 //! before it reaches nginx's default limit, and a large call is sent alone: if the proxy rejects
 //! that, the call fails with the reason, and no other does.
 //!
-//! Some large calls exist only on the stream, such as `Queue/Put@6`. The server has begun its
-//! response by the time they exceed the limit, so the proxy can only cut the stream, as it would
-//! for every retry. The client then finds out whether the proxy accepts a request of that size.
+//! A call on the stream may still exceed a lower limit. The server has begun its response by then,
+//! so the proxy can only cut the stream, as it would for every retry. The client then finds out
+//! whether the proxy accepts a request of that size.
 
 use std::{
     collections::BTreeMap,
@@ -37,6 +37,7 @@ use crate::{
         proxy,
         shutdown::spawn_or_release,
         unary,
+        version::{self, Proof},
     },
 };
 
@@ -85,7 +86,7 @@ macro_rules! calls {
             fn decode_response(outcome: Outcome) -> Option<v1::$response> {
                 match outcome {
                     Outcome::$name(response) => Some(response),
-                    // The request may have been `Renamed`.
+                    // The request may have been sent by name, with a version.
                     outcome => decode_response(outcome),
                 }
             }
@@ -133,27 +134,6 @@ macro_rules! named_calls {
 }
 pub(crate) use named_calls;
 
-/// A request optionally sent under a newer method name, so that old members reject it instead of
-/// dropping some of its fields.
-pub(crate) struct Renamed<C>(pub(crate) Option<&'static str>, pub(crate) C);
-
-impl<C: Call + prost::Message> Call for Renamed<C> {
-    type Response = C::Response;
-
-    const IS_LONG: bool = C::IS_LONG;
-
-    fn into_request(self) -> Request {
-        match self.0 {
-            Some(method) => named(method, &self.1),
-            None => self.1.into_request(),
-        }
-    }
-
-    fn decode_response(outcome: Outcome) -> Option<C::Response> {
-        C::decode_response(outcome)
-    }
-}
-
 /// A named call that is sent alone, so that dropping it also ends it on the server.
 pub(crate) struct Alone<C>(pub(crate) C);
 
@@ -198,6 +178,8 @@ struct CallStream {
     state: Mutex<State>,
     /// The login that the stream was opened with.
     token: Token,
+    /// For the connection of the stream.
+    proof: Arc<Proof>,
 }
 
 #[derive(Default)]
@@ -207,7 +189,7 @@ struct State {
     /// The size of all calls so far.
     bytes: usize,
     /// When a call last succeeded.
-    last_success: Micros,
+    last_success: Option<Micros>,
     last_tag: u64,
     /// The callers awaiting a response, by call tag.
     waiting: BTreeMap<u64, oneshot::Sender<Result<Outcome, Status>>>,
@@ -228,7 +210,7 @@ impl Calls {
     /// Sends a request and awaits its response. It may take effect even if the future is dropped.
     pub(crate) async fn call<C: Call>(&self, request: C) -> Result<C::Response, Status> {
         let outcome = match request.into_request() {
-            Request::Method(call) if C::IS_ALONE || is_large(&call) => {
+            Request::Method(call) if C::IS_ALONE || call.request.len() > SHARED_BYTES_MAX => {
                 Box::pin(self.call_alone(call)).await?
             }
             request => self.call_on_stream(request).await?,
@@ -242,7 +224,7 @@ impl Calls {
         let line = self.line();
         if let Some(line) = &*line {
             let mut state = line.state();
-            if state.last_success <= suspicion.sent && self.link.abandon(suspicion) {
+            if state.last_success <= Some(suspicion.sent) && self.link.abandon(suspicion) {
                 state.end();
             }
         }
@@ -261,9 +243,9 @@ impl Calls {
     }
 
     async fn call_on_stream(&self, request: Request) -> Result<Outcome, Status> {
-        let bytes = request.encoded_len();
         let (sender, receiver) = oneshot::channel();
-        let caller = self.begin(request, bytes, sender);
+        let caller = self.begin(request, sender);
+        let bytes = caller.bytes;
         let ended = |_| Err(Status::unavailable("the call stream ended"));
         let mut outcome = receiver.await.unwrap_or_else(ended);
         if let Err(status) = &mut outcome
@@ -292,12 +274,8 @@ impl Calls {
         response.err().filter(proxy::is_too_large)
     }
 
-    fn begin(
-        &self,
-        request: Request,
-        bytes: usize,
-        sender: oneshot::Sender<Result<Outcome, Status>>,
-    ) -> Caller {
+    fn begin(&self, request: Request, sender: oneshot::Sender<Result<Outcome, Status>>) -> Caller {
+        let bytes = request.encoded_len();
         let mut current = self.line();
         if let Some(line) = &*current {
             let mut state = line.state();
@@ -307,32 +285,28 @@ impl Calls {
             }
             if !state.has_ended {
                 let line = Arc::clone(line);
-                let tag = state.begin(request, sender);
-                return Caller { line, tag };
+                let (tag, bytes) = state.begin(request, sender);
+                return Caller { line, tag, bytes };
             }
         }
         let (connection, channel) = self.link.for_stream();
         let line = Arc::new(CallStream {
             state: Mutex::default(),
             token: channel.token(),
+            proof: channel.proof(),
         });
-        let tag = line.state().begin(request, sender);
+        let (tag, bytes) = line.state().begin(request, sender);
         let running = Arc::clone(&line).run(connection, ChannelClient::new(channel));
         let dropped = Arc::clone(&line);
         let release = move || dropped.fail(&Status::unavailable("the call stream ended"));
         spawn_or_release(&self.runtime, running, release);
         *current = Some(Arc::clone(&line));
-        Caller { line, tag }
+        Caller { line, tag, bytes }
     }
 
     fn line(&self) -> MutexGuard<'_, Option<Arc<CallStream>>> {
         self.line.lock().expect("the mutex is not poisoned")
     }
-}
-
-/// A name with a version, such as `Barrier/Wait@6`, exists only on the stream.
-fn is_large(call: &v1::MethodCall) -> bool {
-    call.request.len() > SHARED_BYTES_MAX && !call.name.contains('@')
 }
 
 /// Tags a server's refusal to open a stream for a certificate's user. [`Channel`] has already
@@ -413,7 +387,13 @@ impl CallStream {
         let opened = client.connect(request).await.map_err(mark_rejected_user);
         let mut frames = opened?.into_inner();
         while let Some(frame) = frames.message().await? {
-            self.state().deliver(frame);
+            let is_success = |it: &v1::Reply| !matches!(it.outcome, Some(Outcome::Error(_)));
+            let mut state = self.state();
+            if frame.replies.iter().any(is_success) {
+                state.last_success = Some(clock::now());
+                self.proof.give();
+            }
+            state.deliver(frame);
         }
         Ok(())
     }
@@ -424,7 +404,16 @@ impl CallStream {
 }
 
 impl State {
-    fn begin(&mut self, request: Request, caller: oneshot::Sender<Result<Outcome, Status>>) -> u64 {
+    /// Queues a call. Returns its tag, and the size of its request as it is sent.
+    fn begin(
+        &mut self,
+        mut request: Request,
+        caller: oneshot::Sender<Result<Outcome, Status>>,
+    ) -> (u64, usize) {
+        if self.last_success.is_none() {
+            request = version::with_version(request);
+        }
+        let bytes = request.encoded_len();
         self.last_tag += 1;
         let tag = self.last_tag;
         self.waiting.insert(tag, caller);
@@ -436,14 +425,10 @@ impl State {
         self.has_ended |= self.bytes > STREAM_BYTES_MAX;
         self.unsent.push(call);
         self.wake();
-        tag
+        (tag, bytes)
     }
 
     fn deliver(&mut self, frame: ServerFrame) {
-        let is_success = |reply: &v1::Reply| !matches!(reply.outcome, Some(Outcome::Error(_)));
-        if frame.replies.iter().any(is_success) {
-            self.last_success = clock::now();
-        }
         for v1::Reply { tag, outcome } in frame.replies {
             let Some(caller) = self.waiting.remove(&tag) else {
                 continue;
@@ -504,6 +489,8 @@ impl Stream for Sending {
 struct Caller {
     line: Arc<CallStream>,
     tag: u64,
+    /// The size of its request.
+    bytes: usize,
 }
 
 impl Drop for Caller {

@@ -2,8 +2,8 @@
 //! advertises.
 //!
 //! Any server can respond, but using the leader saves a hop, so the client follows leader hints
-//! unless that address has just failed or rejected the client's token. After either, it moves to
-//! the next address.
+//! unless that address has just failed, has rejected the client's token or is too old. It then
+//! moves to the next address.
 
 use std::{collections::BTreeMap, net::Ipv6Addr};
 
@@ -13,8 +13,8 @@ use crate::{error::Error, session_state::Micros};
 /// further failure, since the client may never be able to reach an advertised address.
 const DISTRUST: Micros = 1_000_000;
 const DISTRUST_DOUBLINGS_MAX: u32 = 6;
-/// How long hints to a server are ignored after it has rejected the token. It probably lacks a
-/// setting, and will do so until it restarts.
+/// How long hints to a server are ignored after it has rejected the token, or was too old. That
+/// will probably last until it restarts.
 const AVOIDANCE: Micros = 60_000_000;
 /// The most addresses to keep, so that wrong hints cannot grow the list without limit.
 const ADDRESSES_MAX: usize = 64;
@@ -98,11 +98,15 @@ impl Routes {
         self.current != index
     }
 
-    /// Like [`Routes::skip`], for a server that has rejected the token. Its being the leader does
-    /// not bring the client back for a while.
+    /// Like [`Routes::skip`], for a server that has rejected the token or is too old. Its being the
+    /// leader does not bring the client back for a while.
     pub(crate) fn avoid(&mut self, index: usize, now: Micros) -> bool {
         self.servers[index].avoided_until = now + AVOIDANCE;
         self.skip(index, now)
+    }
+
+    pub(crate) fn avoids_all(&self, now: Micros) -> bool {
+        self.servers.iter().all(|it| now < it.avoided_until)
     }
 
     /// Records that the server at `index` responded, and its member ID.

@@ -3,15 +3,12 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 use conclave_proto::v1::MethodCall;
 use tonic::{
-    Code, Request, Status,
+    Request, Response, Status,
     client::Grpc,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 
-use crate::{
-    error::older_server_status,
-    transport::{login::Channel, proxy},
-};
+use crate::transport::login::Channel;
 
 /// Returns the encoded response. Dropping the future cancels the call on the server.
 pub(super) async fn call(channel: Channel, call: MethodCall) -> Result<Bytes, Status> {
@@ -21,14 +18,7 @@ pub(super) async fn call(channel: Channel, call: MethodCall) -> Result<Bytes, St
     let ready = grpc.ready().await;
     ready.map_err(|error| Status::from_error(error.into()))?;
     let response = grpc.unary(Request::new(call.request), path, Verbatim).await;
-    match response {
-        Ok(response) => Ok(response.into_inner()),
-        // The same error as for an unknown name on the stream.
-        Err(status) if status.code() == Code::Unimplemented && !proxy::is_rejection(&status) => {
-            Err(older_server_status(status.message()))
-        }
-        Err(status) => Err(status),
-    }
+    response.map(Response::into_inner)
 }
 
 /// The codec for messages that are already encoded.

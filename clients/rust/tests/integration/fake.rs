@@ -20,15 +20,14 @@ use conclave_proto::v1::{
     session_event::Event,
     session_server::{self, Session as _},
 };
+use futures_util::stream::poll_fn;
+use prost::Message as _;
 use tokio::{
     net::TcpListener,
     sync::{Notify, mpsc},
     time::{Duration, Instant, timeout_at},
 };
-use tokio_stream::{
-    Stream,
-    wrappers::{TcpListenerStream, UnboundedReceiverStream},
-};
+use tokio_stream::{Stream, wrappers::UnboundedReceiverStream};
 use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -52,6 +51,10 @@ pub(crate) struct State {
     leader: usize,
     addresses: Vec<String>,
     hung: HashSet<usize>,
+    /// How many calls the servers that act as 0.1.6 have run.
+    pub(crate) old_calls: u64,
+    /// How often a client has asked for a status.
+    pub(crate) statuses: u64,
     calls: HashMap<usize, u64>,
     fault: Option<Fault>,
     last: u64,
@@ -68,6 +71,8 @@ pub(crate) struct State {
 /// A cluster of fake servers.
 pub(crate) struct Servers {
     shared: Arc<Shared>,
+    /// Each server's port, and what makes it stop.
+    ports: Vec<(Arc<TcpListener>, Arc<Notify>)>,
 }
 
 #[derive(Default)]
@@ -79,6 +84,7 @@ struct Shared {
 #[derive(Clone)]
 struct Server {
     index: usize,
+    is_old: bool,
     shared: Arc<Shared>,
 }
 
@@ -87,23 +93,44 @@ impl Servers {
         let shared = Arc::new(Shared::default());
         // The revision of an empty keyspace, as on real servers.
         shared.state().last = 1;
+        let mut servers = Servers {
+            shared,
+            ports: Vec::new(),
+        };
         for index in 0..count {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap().to_string();
-            shared.state().addresses.push(address);
-            let server = Server {
-                index,
-                shared: Arc::clone(&shared),
-            };
-            let router = tonic::transport::Server::builder()
-                .add_service(session_server::SessionServer::new(server.clone()))
-                .add_service(lock_server::LockServer::new(server.clone()))
-                .add_service(election_server::ElectionServer::new(server.clone()))
-                .add_service(channel_server::ChannelServer::new(server.clone()))
-                .add_service(cluster_server::ClusterServer::new(server));
-            tokio::spawn(router.serve_with_incoming(TcpListenerStream::new(listener)));
+            servers.state().addresses.push(address);
+            servers.ports.push((Arc::new(listener), Arc::default()));
+            servers.serve(index, false);
         }
-        Servers { shared }
+        servers
+    }
+
+    fn serve(&self, index: usize, is_old: bool) {
+        let server = Server {
+            index,
+            is_old,
+            shared: Arc::clone(&self.shared),
+        };
+        let router = tonic::transport::Server::builder()
+            .add_service(session_server::SessionServer::new(server.clone()))
+            .add_service(lock_server::LockServer::new(server.clone()))
+            .add_service(election_server::ElectionServer::new(server.clone()))
+            .add_service(channel_server::ChannelServer::new(server.clone()))
+            .add_service(cluster_server::ClusterServer::new(server));
+        let (listener, stop) = self.ports[index].clone();
+        let incoming = poll_fn(move |cx| listener.poll_accept(cx).map_ok(|it| it.0).map(Some));
+        let stopped = async move { stop.notified().await };
+        tokio::spawn(router.serve_with_incoming_shutdown(incoming, stopped));
+    }
+
+    /// Gives a server's port to one that acts as 0.1.6. The open streams of the former continue.
+    pub(crate) async fn replace_with_old(&mut self, index: usize) {
+        std::mem::take(&mut self.ports[index].1).notify_one();
+        // The former server accepts connections until it has seen that.
+        tokio::task::yield_now().await;
+        self.serve(index, true);
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
@@ -171,6 +198,7 @@ impl Shared {
 impl Server {
     /// Blocks while this server hangs, then rejects the call unless this server is the leader.
     async fn enter(&self) -> Result<(), Status> {
+        self.shared.state().old_calls += u64::from(self.is_old);
         loop {
             let notified = self.shared.changed.notified();
             {
@@ -572,26 +600,36 @@ impl channel_server::Channel for Server {
 impl Server {
     /// Handles one call. An error without a reason ends the stream, like a lost connection.
     async fn respond(&self, call: v1::Call) -> Result<v1::ServerFrame, Status> {
+        let is_named = matches!(call.request, Some(Body::Method(_)));
         macro_rules! dispatch {
-            ($method:ident, $request:ident, $outcome:ident) => {
-                self.$method(Request::new($request))
-                    .await
-                    .map(|response| Outcome::$outcome(response.into_inner()))
+            ($method:path, $request:ident, $outcome:ident) => {
+                $method(self, Request::new($request)).await.map(|response| {
+                    match response.into_inner() {
+                        response if is_named => Outcome::Method(response.encode_to_vec().into()),
+                        response => Outcome::$outcome(response),
+                    }
+                })
             };
         }
-        let result = match call.request.unwrap() {
-            Body::OpenSession(request) => dispatch!(open, request, OpenSession),
-            Body::RenewSession(request) => dispatch!(renew, request, RenewSession),
-            Body::CloseSession(request) => dispatch!(close, request, CloseSession),
-            Body::AcquireLock(request) => dispatch!(acquire, request, AcquireLock),
-            Body::ReleaseLock(request) => dispatch!(release, request, ReleaseLock),
-            Body::CancelLock(request) => lock_server::Lock::cancel(self, Request::new(request))
-                .await
-                .map(|response| Outcome::CancelLock(response.into_inner())),
-            Body::Campaign(request) => dispatch!(campaign, request, Campaign),
-            Body::Proclaim(request) => dispatch!(proclaim, request, Proclaim),
-            Body::Resign(request) => dispatch!(resign, request, Resign),
-            Body::Method(_) => Err(Status::unimplemented("not needed")),
+        let request = match call.request.unwrap() {
+            Body::Method(call) if !self.is_old => typed(call),
+            request => request,
+        };
+        let result = match request {
+            Body::OpenSession(request) => dispatch!(Self::open, request, OpenSession),
+            Body::RenewSession(request) => dispatch!(Self::renew, request, RenewSession),
+            Body::CloseSession(request) => dispatch!(Self::close, request, CloseSession),
+            Body::AcquireLock(request) => dispatch!(Self::acquire, request, AcquireLock),
+            Body::ReleaseLock(request) => dispatch!(Self::release, request, ReleaseLock),
+            Body::CancelLock(request) => dispatch!(lock_server::Lock::cancel, request, CancelLock),
+            Body::Campaign(request) => dispatch!(Self::campaign, request, Campaign),
+            Body::Proclaim(request) => dispatch!(Self::proclaim, request, Proclaim),
+            Body::Resign(request) => dispatch!(Self::resign, request, Resign),
+            Body::Method(_) => Err(Status::with_error_details(
+                Code::InvalidArgument,
+                "request: there is none that this server knows",
+                ErrorDetails::with_error_info("INVALID_ARGUMENT", "conclave.dev", []),
+            )),
         };
         let outcome = match result {
             Err(status) if status.get_details_error_info().is_none() => return Err(status),
@@ -612,6 +650,25 @@ impl Server {
     }
 }
 
+/// Decodes a call that has the name with which clients begin a stream.
+fn typed(call: v1::MethodCall) -> Body {
+    fn decoded<T: prost::Message + Default>(call: v1::MethodCall) -> T {
+        T::decode(call.request).unwrap()
+    }
+    match call.name.as_str() {
+        "Session/Open@10" => Body::OpenSession(decoded(call)),
+        "Session/Renew@10" => Body::RenewSession(decoded(call)),
+        "Session/Close@10" => Body::CloseSession(decoded(call)),
+        "Lock/Acquire@10" => Body::AcquireLock(decoded(call)),
+        "Lock/Release@10" => Body::ReleaseLock(decoded(call)),
+        "Lock/Cancel@10" => Body::CancelLock(decoded(call)),
+        "Election/Campaign@10" => Body::Campaign(decoded(call)),
+        "Election/Proclaim@10" => Body::Proclaim(decoded(call)),
+        "Election/Resign@10" => Body::Resign(decoded(call)),
+        _ => Body::Method(call),
+    }
+}
+
 #[tonic::async_trait]
 impl cluster_server::Cluster for Server {
     async fn status(
@@ -619,7 +676,8 @@ impl cluster_server::Cluster for Server {
         _request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
         let header = self.header();
-        let state = self.shared.state();
+        let mut state = self.shared.state();
+        state.statuses += 1;
         let member = |(index, address): (usize, &String)| v1::Member {
             id: index as u64 + 1,
             client_urls: vec![format!("http://{address}")],
@@ -628,6 +686,7 @@ impl cluster_server::Cluster for Server {
         let members = state.addresses.iter().enumerate().map(member).collect();
         Ok(Response::new(v1::StatusResponse {
             header,
+            version: if self.is_old { "0.1.6" } else { "0.1.7" }.to_owned(),
             members,
             ..v1::StatusResponse::default()
         }))

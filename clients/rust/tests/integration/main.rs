@@ -8,3 +8,4 @@ mod etcd;
 mod fake;
 mod fake_etcd;
 mod keys;
+mod version;

@@ -16,7 +16,7 @@ use crate::{
         job::{job_result, lost, shortened},
         ms, progress,
     },
-    transport::{CALL_TIMEOUT, RESPONSE_BYTES_MAX, multiplexer::Renamed},
+    transport::{CALL_TIMEOUT, RESPONSE_BYTES_MAX},
 };
 
 impl QueueAdmin {
@@ -113,20 +113,11 @@ impl QueueAdmin {
         token: u64,
         delay: Duration,
     ) -> Result<(), Error> {
-        let mut request = v1::FinishJobsRequest {
+        let request = v1::FinishJobsRequest {
             snoozes: vec![group_snooze::new(JobClaim { number, token }, delay)],
             ..v1::FinishJobsRequest::default()
         };
-        let transport = self.transport()?;
-        let call = || Renamed(Some(group_snooze::METHOD), request.clone());
-        let attempt = |limit| transport.call(limit, call());
-        match transport.retry_until_applied(CALL_TIMEOUT, attempt).await {
-            Err(error) if error.is_upgrade_unfinished() => {
-                group_snooze::fall_back(&mut request.snoozes, &error);
-                self.finish(request).await
-            }
-            finished => lost(&finished?),
-        }
+        self.finish(request).await
     }
 
     /// Fails the job permanently: it is dead-lettered immediately.
@@ -193,8 +184,8 @@ impl QueueAdmin {
     /// cluster had no space for it, so that the job keeps its previous value.
     ///
     /// # Errors
-    /// As [`QueueAdmin::ack`], [`Error::InvalidArgument`] unless the text is JSON of at most 1,024
-    /// bytes, and the reason `UPGRADE_UNFINISHED` until all members run 0.1.7 or later.
+    /// As [`QueueAdmin::ack`], and [`Error::InvalidArgument`] unless the text is JSON of at most
+    /// 1,024 bytes.
     pub async fn set_progress(&self, number: u64, token: u64, json: &str) -> Result<bool, Error> {
         progress::check(json)?;
         let progress = JobProgress {
@@ -205,8 +196,7 @@ impl QueueAdmin {
             progress: vec![progress],
             ..v1::FinishJobsRequest::default()
         };
-        // Nothing has told this client that the server knows the field.
-        let call = || Renamed(Some("Queue/Finish@10"), request.clone());
+        let call = || request.clone();
         let saved = self.transport()?.retry_call(CALL_TIMEOUT, call).await?;
         lost(&saved)?;
         Ok(saved.progress_dropped.is_empty())
@@ -215,14 +205,9 @@ impl QueueAdmin {
     async fn finish(&self, request: v1::FinishJobsRequest) -> Result<(), Error> {
         let call = |line| {
             let request = request.clone();
-            async move {
-                match request.results.len() + request.snoozes.len() {
-                    0 => QueueClient::new(line).finish(request).await,
-                    _ => QueueClient::new(line).complete(request).await,
-                }
-            }
+            async move { QueueClient::new(line).finish(request).await }
         };
         let finished = self.transport()?.once(CALL_TIMEOUT, call).await;
-        lost(&finished.map_err(Error::of_newer_call)?)
+        lost(&finished?)
     }
 }

@@ -35,7 +35,7 @@ impl QueueAdmin {
     }
 
     /// Like [`QueueAdmin::delete_jobs`], but spares the jobs that are not dead, such as one that was
-    /// redriven since it was listed. Until all members run 0.1.4, it spares only claimed ones.
+    /// redriven since it was listed.
     ///
     /// # Errors
     /// As [`QueueAdmin::delete_jobs`].
@@ -44,29 +44,22 @@ impl QueueAdmin {
     }
 
     /// Like [`QueueAdmin::delete_jobs`], but includes claimed jobs, whose workers are notified to
-    /// stop, and spares completed ones. Those rules apply once all members run 0.1.2 and 0.1.4,
-    /// respectively. The jobs may be in any queue; [`Queue::job`](crate::Queue::job) reaches only
-    /// those of one.
+    /// stop, and spares completed ones. The jobs may be in any queue;
+    /// [`Queue::job`](crate::Queue::job) reaches only those of one.
     ///
     /// # Errors
     /// As [`QueueAdmin::delete_jobs`].
     pub async fn cancel(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
-        match self.remove(numbers, Which::Unfinished).await {
-            Err(error) if error.is_upgrade_unfinished() => self.delete_jobs(numbers).await,
-            cancelled => cancelled,
-        }
+        self.remove(numbers, Which::Unfinished).await
     }
 
     /// Sorts jobs so that they can be deleted 1,000 at a time, and no worker gets one because the job
-    /// that held it back went first. A server before 0.1.4 cannot tell, so the newest go first.
+    /// that held it back went first.
     pub async fn deletion_order(&self, numbers: &[u64]) -> Result<Vec<u64>, Error> {
         if numbers.len() <= JOBS_MAX {
             return Ok(numbers.to_vec());
         }
-        let ranks = match self.ranks(numbers).await {
-            Err(error) if error.is_upgrade_unfinished() => vec![0; numbers.len()],
-            ranks => ranks?,
-        };
+        let ranks = self.ranks(numbers).await?;
         let mut ranked = Vec::from_iter(ranks.into_iter().zip(numbers.iter().copied()));
         ranked.sort_unstable_by_key(|(rank, number)| (*rank, Reverse(*number)));
         Ok(ranked.into_iter().map(|(_, number)| number).collect())
@@ -81,7 +74,7 @@ impl QueueAdmin {
                 async move { QueueClient::new(line).rank(request).await }
             };
             let ranked = self.transport()?.read(CALL_TIMEOUT, LIST_TIMEOUT, call);
-            ranks.extend(ranked.await.map_err(Error::of_newer_call)?.ranks);
+            ranks.extend(ranked.await?.ranks);
         }
         Ok(ranks)
     }
@@ -102,7 +95,7 @@ impl QueueAdmin {
                 }
             };
             let done = self.transport()?.once(CALL_TIMEOUT, call).await;
-            deleted.extend(done.map_err(Error::of_newer_call)?.numbers);
+            deleted.extend(done?.numbers);
         }
         deleted.sort_unstable();
         Ok(deleted)

@@ -118,8 +118,7 @@ impl JobSearch {
     /// last to finish first. They have only the first 100 bytes of their bodies.
     ///
     /// The only conditions allowed are [`JobSearch::body`], [`JobSearch::group`] and
-    /// [`JobSearch::key`], and the matches cannot be cancelled or redriven. Until all members run
-    /// 0.1.7 or later, the search fails with the reason `UPGRADE_UNFINISHED`.
+    /// [`JobSearch::key`], and the matches cannot be cancelled or redriven.
     pub fn finished(mut self) -> JobSearch {
         self.request.finished = true;
         self
@@ -132,12 +131,11 @@ impl JobSearch {
         if self.is_complete() {
             return Ok(None);
         }
-        let mut found = self.call().await?;
+        let found = self.call().await?;
         (self.request.after, self.request.up_to) = (found.after, found.up_to);
         self.request.cursor = found.cursor;
         self.examined += found.examined;
         self.total.get_or_insert(found.total);
-        found.jobs.retain(|info| self.has_labels(info));
         Ok(Some(found.jobs))
     }
 
@@ -148,13 +146,7 @@ impl JobSearch {
             let mut client = QueueClient::new(line).max_decoding_message_size(RESPONSE_BYTES_MAX);
             async move { client.find(request).await }
         };
-        let found = transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await;
-        let found = found.map_err(Error::of_newer_call)?;
-        // An older member drops the field, and searches the unfinished jobs.
-        if found.finished != self.request.finished {
-            return Err(Error::older_server(""));
-        }
-        Ok(found)
+        transport.read(CALL_TIMEOUT, LIST_TIMEOUT, call).await
     }
 
     fn is_complete(&self) -> bool {
@@ -162,19 +154,9 @@ impl JobSearch {
         self.total.is_some() && request.after >= request.up_to && request.cursor.is_empty()
     }
 
-    /// A server before 0.1.4 ignores these conditions.
-    fn has_labels(&self, info: &JobInfo) -> bool {
-        let has = |wanted: &str, label: &str| wanted.is_empty() || wanted == label;
-        info.job.as_ref().is_some_and(|job| {
-            has(&self.request.group, &job.group)
-                && has(&self.request.batch, &job.batch)
-                && has(&self.request.key, &job.key)
-        })
-    }
-
     /// [Cancels](QueueAdmin::cancel) all remaining matches that have not finished, and returns their
     /// numbers. None of them starts because another has gone. If the future is dropped, the work
-    /// stops. The server must run 0.1.5 or later.
+    /// stops.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if the search has no condition, an empty one or a repeated one,
@@ -197,8 +179,7 @@ impl JobSearch {
         self.change(Change::Cancel, limit, progress).await
     }
 
-    /// Requeues all remaining matches that are dead, and resets their attempt counts. The server
-    /// must run 0.1.5 or later.
+    /// Requeues all remaining matches that are dead, and resets their attempt counts.
     ///
     /// # Errors
     /// As [`JobSearch::cancel`].
@@ -239,7 +220,6 @@ impl JobSearch {
 
     fn check_conditions(&self) -> Result<(), Error> {
         let it = &self.request;
-        // An older server would drop the field, and change the unfinished jobs that match.
         if it.finished {
             return Err(Error::InvalidArgument {
                 reason: "INVALID_ARGUMENT".to_owned(),

@@ -118,9 +118,8 @@ impl QueueAdmin {
     /// and its running jobs go on. It need not have jobs, and the queue then exists even when empty.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] unless the group has 1 to 1,024 bytes, [`Error::QueueFull`] if there
-    /// is no space for the pause, and the reason `UPGRADE_UNFINISHED` until all members run 0.1.7 or
-    /// later.
+    /// [`Error::InvalidArgument`] unless the group has 1 to 1,024 bytes, and [`Error::QueueFull`] if
+    /// there is no space for the pause.
     pub async fn pause_group(&self, queue: &str, group: &str) -> Result<(), Error> {
         let request = ConfigureGroupRequest {
             paused: Some(true),
@@ -193,8 +192,7 @@ impl QueueAdmin {
     /// Returns a group, or `None` if it has no jobs, no pause and no limits of its own.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for an empty name, and the reason `UPGRADE_UNFINISHED` from a
-    /// server before 0.1.7.
+    /// [`Error::InvalidArgument`] for an empty name.
     pub async fn group(&self, queue: &str, group: &str) -> Result<Option<GroupInfo>, Error> {
         let request = ListGroupsRequest {
             queue: queue.to_owned(),
@@ -204,8 +202,7 @@ impl QueueAdmin {
         Ok(self.list_groups(request).await?.groups.pop())
     }
 
-    /// Prepares a list of a queue's groups. A server before 0.1.7 fails it with the reason
-    /// `UPGRADE_UNFINISHED`.
+    /// Prepares a list of a queue's groups.
     ///
     /// ```no_run
     /// # async fn example(queues: conclave_client::QueueAdmin) -> Result<(), conclave_client::Error> {
@@ -244,7 +241,7 @@ impl QueueAdmin {
             }
         };
         let listed = self.transport()?.read(CALL_TIMEOUT, LIST_TIMEOUT, call);
-        listed.await.map_err(Error::of_newer_call)
+        listed.await
     }
 }
 

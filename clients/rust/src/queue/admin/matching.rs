@@ -104,8 +104,7 @@ impl QueueAdmin {
                 Ok::<_, Status>(Response::new(Responses { latest, rest }))
             }
         };
-        let begun = Box::pin(self.transport()?.once(CALL_TIMEOUT, call)).await;
-        begun.map_err(Error::of_newer_call)
+        Box::pin(self.transport()?.once(CALL_TIMEOUT, call)).await
     }
 }
 

@@ -7,23 +7,15 @@ use conclave_proto::v1::{
 use super::QueueAdmin;
 use crate::{
     error::Error,
-    transport::{
-        ATTEMPT_TIMEOUT, CALL_TIMEOUT, impl_with_header,
-        multiplexer::{Renamed, named_calls},
-    },
+    transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, impl_with_header},
 };
-
-named_calls! {
-    "Queue/SetPolicy@6": SetQueuePolicyRequest => ConfigureQueueResponse,
-}
 
 impl_with_header! {
     Native, v1: ShowBatchResponse,
 }
 
-/// The options of a queue that 0.1.6 had. [`QueueOptions`](crate::QueueOptions) has all of them, and
-/// [`QueueAdmin::set_options`] takes either.
-// Released programs name all fields in a literal, so this cannot be the generated message, which grows.
+/// The options of a queue, except for its group rate. [`QueueOptions`](crate::QueueOptions) has all
+/// of them, and [`QueueAdmin::set_options`] takes either.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct SetQueuePolicyRequest {
     /// The name of the queue.
@@ -82,7 +74,7 @@ pub struct BatchProgress {
     pub awaited_by: u64,
     /// A job of the batch that cannot start until the dead job [`stuck_behind`](Self::stuck_behind)
     /// is redriven or deleted. It holds even the jobs that accept failures. Only the oldest jobs are
-    /// examined, and none by a server before 0.1.5.
+    /// examined.
     pub stuck: Option<u64>,
     /// The dead job that halts the group of the [`stuck`](Self::stuck) one, or that keeps a batch
     /// unfinished which it awaits, directly or not.
@@ -146,19 +138,20 @@ impl QueueAdmin {
     ///
     /// # Errors
     /// As [`QueueAdmin::set_ordering`]. With a group rate, also [`Error::QueueFull`] if there is no
-    /// space to track the groups, and the reason `UPGRADE_UNFINISHED` until all members run 0.1.7 or
-    /// later.
+    /// space to track the groups.
     pub async fn set_options(
         &self,
         change: impl Into<v1::SetQueuePolicyRequest>,
     ) -> Result<(), Error> {
         let change = change.into();
-        let method = match change.group_rate {
-            Some(_) => Some("Queue/SetPolicy@10"),
-            None => change.unordered().then_some("Queue/SetPolicy@7"),
+        let call = |line| {
+            let request = change.clone();
+            async move { QueueClient::new(line).set_policy(request).await }
         };
-        let request = || Renamed(method, change.clone());
-        let set = self.transport()?.retry_call(CALL_TIMEOUT, request).await;
+        let set = self
+            .transport()?
+            .retry(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
+            .await;
         set.map(drop)
     }
 
@@ -173,8 +166,7 @@ impl QueueAdmin {
         let shown = self
             .transport()?
             .read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
-            .await
-            .map_err(Error::of_newer_call)?;
+            .await?;
         let job = |number: u64| (number != 0).then_some(number);
         Ok(BatchProgress {
             is_finished: shown.finished,

@@ -7,17 +7,9 @@ use conclave_proto::v1::{self, ScheduleInfo, queue_client::QueueClient};
 use super::QueueAdmin;
 use crate::{
     error::Error,
-    queue::{NewJob, PutJob, has_options, ms, version_of},
-    transport::{
-        ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, multiplexer::named_calls,
-        pages,
-    },
+    queue::{NewJob, PutJob, ms},
+    transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, pages},
 };
-
-named_calls! {
-    long
-    "Queue/Schedule@6": ScheduleJobRequest => ScheduleJobResponse,
-}
 
 /// When a schedule enqueues its job.
 #[derive(Clone, Debug)]
@@ -82,8 +74,7 @@ impl QueueAdmin {
         self.declare(name, rule, job).await.map(drop)
     }
 
-    /// Like [`QueueAdmin::schedule`], and returns the next three run times, or as many as remain. A
-    /// member that is not yet upgraded returns none.
+    /// Like [`QueueAdmin::schedule`], and returns the next three run times, or as many as remain.
     pub async fn declare(
         &self,
         name: &str,
@@ -95,37 +86,20 @@ impl QueueAdmin {
             job: Some(job.into().0),
             ..rule.0
         };
-        let scheduled = self.send_schedule(&request).await;
+        let call = |line| {
+            let request = request.clone();
+            async move { QueueClient::new(line).schedule(request).await }
+        };
+        let scheduled = self
+            .transport()?
+            .retry(CALL_TIMEOUT, LIST_TIMEOUT, call)
+            .await?;
         let wall_time = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms));
         Ok(scheduled
-            .map_err(Error::of_newer_call)?
             .next_ms
             .into_iter()
             .filter_map(wall_time)
             .collect())
-    }
-
-    /// Uses the oldest method that drops none of the job's fields.
-    async fn send_schedule(
-        &self,
-        request: &v1::ScheduleJobRequest,
-    ) -> Result<v1::ScheduleJobResponse, Error> {
-        let transport = self.transport()?;
-        if version_of(request.job.as_slice()).is_some() {
-            let attempt = || transport.call(LIST_TIMEOUT, request.clone());
-            return transport.retry_until_response(CALL_TIMEOUT, attempt).await;
-        }
-        let call = |line| {
-            let request = request.clone();
-            async move {
-                if request.job.as_ref().is_some_and(has_options) {
-                    QueueClient::new(line).declare(request).await
-                } else {
-                    QueueClient::new(line).schedule(request).await
-                }
-            }
-        };
-        transport.retry(CALL_TIMEOUT, LIST_TIMEOUT, call).await
     }
 
     /// Deletes a schedule; jobs it has already enqueued are kept.
@@ -156,8 +130,7 @@ impl QueueAdmin {
             };
             async move { QueueClient::new(line).run_schedule(request).await }
         };
-        let run = self.transport()?.once(CALL_TIMEOUT, call).await;
-        let run = run.map_err(Error::of_newer_call)?;
+        let run = self.transport()?.once(CALL_TIMEOUT, call).await?;
         Ok(PutJob {
             number: run.number,
             is_new: !run.duplicate,

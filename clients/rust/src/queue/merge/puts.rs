@@ -172,7 +172,7 @@ async fn abandoned(puts: &mut [Put]) {
 pub(crate) fn is_definite(error: &Error, is_uncertain: bool) -> bool {
     match error {
         // The cluster has not looked at the retry.
-        error if error.is_login_rejection() => !is_uncertain,
+        error if error.is_turned_away() => !is_uncertain,
         // A retry of an applied call would have succeeded, unless a proxy stopped it.
         Error::QueueFull { .. } => true,
         Error::InvalidArgument { message, .. } if !message.starts_with(TOO_LARGE) => true,
