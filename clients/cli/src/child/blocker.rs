@@ -47,8 +47,8 @@ pub(super) async fn find(client: &Client, names: &[&str]) -> Option<Blocker> {
     None
 }
 
-/// The server's rule: a contender is named after its session. It is repeated here for older servers,
-/// and so that the advice has the key without its namespace.
+/// The server's rule: a contender is named after its session. It is repeated here so that the
+/// advice has the key without its namespace.
 fn is_ordinary_key(listed: &Contender) -> bool {
     let key = String::from_utf8_lossy(&listed.key);
     let id = key.rsplit('/').next().and_then(|it| it.split(':').next());

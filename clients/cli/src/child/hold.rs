@@ -26,7 +26,7 @@ use crate::{
 
 /// Timeout for releasing the lock and closing the session; after it, they expire with the TTL.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause between requests that a member is too old for, or that the cluster has no space for.
+/// The pause between requests that the cluster has no space for.
 const REJECTED_PAUSE: Duration = Duration::from_secs(5);
 
 /// What to hold, and the command to run meanwhile.
@@ -50,7 +50,7 @@ enum Ended {
     Lost(Result<u8, Failure>),
     /// The leader was asked to step down, and did.
     SteppedDown,
-    /// The request cannot succeed until a member is upgraded, or space is freed.
+    /// The request cannot succeed until space is freed.
     Rejected(Failure),
 }
 
@@ -133,9 +133,7 @@ async fn acquire(
         }
         Error::SessionLost(_) | Error::PlaceLost { .. } => Ended::Lost(Err(failure)),
         error if client.is_late_token(&error) => Ended::Lost(Err(failure)),
-        Error::Server { reason, .. } if matches!(&*reason, "UPGRADE_UNFINISHED" | "NO_SPACE") => {
-            Ended::Rejected(failure)
-        }
+        error if error.is_no_space() => Ended::Rejected(failure),
         _ => Ended::Finally(Err(failure)),
     })
 }

@@ -8,7 +8,7 @@
 //! Then the one that was behind names the new leader when it is asked again. So a difference that
 //! is the same twice in a row is one between two clusters.
 
-use conclave_client::{Client, Readiness, StatusResponse};
+use conclave_client::{Client, Readiness};
 
 use crate::common::output;
 
@@ -19,8 +19,8 @@ const PROBES_MAX: usize = 5;
 #[derive(Debug, PartialEq)]
 struct Evidence {
     endpoint: String,
-    /// The cluster ID, the leader's process, and the leader as its status describes it.
-    parts: [Option<String>; 3],
+    /// The cluster ID and the leader's process.
+    parts: [Option<String>; 2],
 }
 
 impl Evidence {
@@ -32,10 +32,10 @@ impl Evidence {
 
 /// Describes the clusters of the servers that `probes` came from, if there are several.
 pub(crate) async fn difference(client: &Client, probes: &[Readiness]) -> Option<String> {
-    let mut last = gather(client, probes).await;
+    let mut last = gather(probes);
     for _ in 1..PROBES_MAX {
         let text = describe(&last)?;
-        let next = gather(client, &client.readiness().await).await;
+        let next = gather(&client.readiness().await);
         if next == last {
             return Some(text);
         }
@@ -44,32 +44,12 @@ pub(crate) async fn difference(client: &Client, probes: &[Readiness]) -> Option<
     None
 }
 
-async fn gather(client: &Client, probes: &[Readiness]) -> Vec<Evidence> {
-    let ready = || probes.iter().filter(|it| it.result.is_ok());
-    // Servers before 0.1.6 name their leader only in their status, which may need a login.
-    let statuses = if ready().count() > 1 && ready().any(|it| it.cluster_id.is_none()) {
-        client.status().await
-    } else {
-        Vec::new()
-    };
-    let evidence = |probe: &Readiness| {
-        let server = statuses.iter().find(|it| it.endpoint == probe.endpoint);
-        let status = server.and_then(|it| it.status.as_ref().ok());
-        let described = status.filter(|_| probe.result.is_ok()).and_then(leader_in);
-        Evidence {
-            endpoint: probe.endpoint.clone(),
-            parts: [probe.cluster_id.clone(), probe.leader.clone(), described],
-        }
+fn gather(probes: &[Readiness]) -> Vec<Evidence> {
+    let evidence = |probe: &Readiness| Evidence {
+        endpoint: probe.endpoint.clone(),
+        parts: [probe.cluster_id.clone(), probe.leader.clone()],
     };
     probes.iter().map(evidence).collect()
-}
-
-fn leader_in(status: &StatusResponse) -> Option<String> {
-    let header = status.header?;
-    let leader = status.members.iter().find(|it| it.id == header.leader_id)?;
-    let ids = (header.cluster_id, header.term, leader.id);
-    let urls = &leader.client_urls;
-    (!urls.is_empty()).then(|| format!("{ids:?} {} {urls:?}", leader.name))
 }
 
 /// Groups the endpoints by cluster. `None` if nothing tells them apart.

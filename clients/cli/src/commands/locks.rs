@@ -85,13 +85,7 @@ async fn deadlocks(client: &Client, locks: &[LockInfo]) -> Result<Deadlocks, Err
     if !locks.iter().any(has_waits) {
         return Ok(Deadlocks::default());
     }
-    match client.deadlocks().await {
-        // Older servers cannot search, but their locks must still be listed.
-        Err(Error::Server { reason, .. }) if reason == "UPGRADE_UNFINISHED" => {
-            Ok(Deadlocks::default())
-        }
-        found => found,
-    }
+    client.deadlocks().await
 }
 
 /// The listed contenders of a lock, in queue order.

@@ -21,7 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use conclave_client::{Error, QueueAdmin, TraceContext};
+use conclave_client::{QueueAdmin, TraceContext};
 
 use crate::common::{
     connect::connect,
@@ -114,17 +114,11 @@ async fn snooze(queues: &QueueAdmin, args: SnoozeArgs) -> Result<(), Failure> {
 /// Only warns if the cluster cannot save the value, since the job can do without.
 async fn progress(queues: &QueueAdmin, args: ProgressArgs) -> Result<(), Failure> {
     let ClaimArgs { number, token } = args.claim;
-    let why = match queues.set_progress(number, token, &args.json).await {
-        Ok(true) => return Ok(()),
-        Ok(false) => "the cluster has no space for it",
-        Err(Error::Server { reason, .. }) if reason == "UPGRADE_UNFINISHED" => {
-            "that needs all members to run 0.1.7 or later"
-        }
-        Err(error) => return Err(error.into()),
-    };
-    output::report_line(&format!(
-        "the progress of job {number} was not saved: {why}"
-    ));
+    if !queues.set_progress(number, token, &args.json).await? {
+        output::report_line(&format!(
+            "the progress of job {number} was not saved: the cluster has no space for it"
+        ));
+    }
     Ok(())
 }
 

@@ -79,8 +79,7 @@ of one: run it on ONE machine only, and let the others join with empty directori
 Keys keep their revisions. New revisions, tokens and timestamps continue from the clock, and so
 above those of the old cluster. Leases are preserved; other sessions end.
 
-A snapshot of 0.1.2 or later keeps its apply version if a member starts with --hold-upgrade,
-except with --keep-revisions or --min-timestamp.
+A snapshot of 0.1.7 or later keeps its apply version if a member starts with --hold-upgrade.
 A snapshot from a pipe needs space for a temporary copy on the disk of the data directory.
 
 Example, one of three members:

@@ -40,9 +40,6 @@ Examples:
 /// Clock skew at which servers raise the CLOCK alarm.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 
-/// What every release before 0.1.3 reports as its version.
-const LEGACY_VERSION: &str = "0.1.0";
-
 /// `conclave status`. Fails only if no server reports its status.
 pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
     let client = connect(&global)?;
@@ -71,7 +68,7 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
                 "ALARMS",
             ];
             let statuses: Vec<_> = servers.iter().flat_map(|server| &server.status).collect();
-            let rows = pairs.map(|(server, probe)| server_row(server, probe, &statuses));
+            let rows = pairs.map(|(server, probe)| server_row(server, probe));
             output::table(&header, &rows.collect::<Vec<_>>())?;
             for status in &statuses {
                 let wrong = status.clocks.iter().filter(|clock| is_wrong(clock));
@@ -102,24 +99,23 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
     for problem in problems
         .chain(readiness::refusal_hint(&probes))
         .chain(split)
+        .chain(too_old(&servers))
     {
         output::report_line(&problem);
     }
     Ok(0)
 }
 
-/// A server's release. One that does not know its own number is named by an upgraded member.
-fn version<'a>(status: &'a StatusResponse, all: &[&'a StatusResponse]) -> &'a str {
-    if status.version != LEGACY_VERSION {
-        return &status.version;
-    }
-    let own = status.header.unwrap_or_default();
-    let same_cluster = all
-        .iter()
-        .filter(|it| it.header.unwrap_or_default().cluster_id == own.cluster_id);
-    let mut members = same_cluster.flat_map(|it| &it.members);
-    let named = members.find(|it| it.id == own.member_id && !it.version.is_empty());
-    named.map_or("<=0.1.2", |member| &member.version)
+/// Says which servers this program cannot use, if any.
+fn too_old(servers: &[ServerStatus]) -> Option<String> {
+    let old = servers.iter().filter(|it| it.is_too_old());
+    let endpoints = Vec::from_iter(old.map(|it| it.endpoint.as_str())).join(", ");
+    (!endpoints.is_empty()).then(|| {
+        format!(
+            "too old for most commands of this program, which needs 0.1.7 or later: {endpoints}; \
+             upgrade the servers"
+        )
+    })
 }
 
 /// Lists the members if their versions differ, or if one accepts an apply version not yet in force.
@@ -217,14 +213,6 @@ fn disk_note(status: &StatusResponse) -> Option<String> {
         size(disk.file_bytes),
         size(disk.free_bytes)
     );
-    // Servers before 0.1.6 send no notices.
-    if disk.is_short && status.space_notices.is_empty() {
-        note += if disk.is_full {
-            "; all queues are full, since the disk of some member nearly is"
-        } else {
-            "; the largest queues are full"
-        };
-    }
     if disk.missing_bodies > 0 {
         note += &format!("; missing or corrupt bodies: {}", disk.missing_bodies);
     }
@@ -346,7 +334,7 @@ fn server(server: &ServerStatus) -> Value {
     })
 }
 
-fn server_row(server: &ServerStatus, probe: &Readiness, all: &[&StatusResponse]) -> Vec<String> {
+fn server_row(server: &ServerStatus, probe: &Readiness) -> Vec<String> {
     match &server.status {
         Ok(status) => {
             let header = status.header.unwrap_or_default();
@@ -359,7 +347,7 @@ fn server_row(server: &ServerStatus, probe: &Readiness, all: &[&StatusResponse])
                 header.revision.to_string(),
                 status.sessions.to_string(),
                 status.keys.to_string(),
-                version(status, all).to_owned(),
+                status.version.clone(),
                 known(status.apply_version).map_or_else(|| "-".to_owned(), |it| it.to_string()),
                 status.alarms.join(","),
             ]

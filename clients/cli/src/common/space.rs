@@ -13,7 +13,7 @@ pub(crate) async fn why_full(queue: &str, session: &Session) -> String {
     let notices = session.space_notices().await;
     let queue = output::plain(queue);
     let why = match notices.first().map(|it| (&*it.kind, describe(it))) {
-        None | Some(("upgrade" | "history", _)) => return Error::QueueFull { queue }.to_string(),
+        None | Some(("history", _)) => return Error::QueueFull { queue }.to_string(),
         Some(("large_queues" | "large_jobs", why)) => {
             format!("it is at its own limit, or else {why}")
         }

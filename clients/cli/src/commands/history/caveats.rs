@@ -61,21 +61,20 @@ fn unrecorded(about: Option<&About>) -> &'static str {
             "no events that you may see; a lock that is released within a second has none, and the events of slots are under NAME/INDEX"
         }
         Some(About::Job { .. }) => {
-            "no events that you may see; a job has none if it is waiting or running, succeeded at once, was replaced, or was purged before 0.1.4; see `conclave queue show`, and `conclave history queue --calls`"
+            "no events that you may see; a job has none if it is waiting or running, succeeded at once, or was replaced; see `conclave queue show`, and `conclave history queue --calls`"
         }
         Some(About::Queue(_)) => {
             "no events that you may see; jobs have none if they are waiting or running, or succeeded at once"
-        }
-        Some(About::Schedule(_)) => {
-            "no events that you may see; before 0.1.4, runs that were missed during a long outage left none"
         }
         Some(About::Session { .. }) => {
             "no events that you may see; a session has none if it is open or was closed by its program, nor has an etcd lease; see `conclave sessions`"
         }
         Some(About::Keys { .. }) => {
-            "no events that you may see; puts, deletes of single keys and keys that expire with their lease have none, nor had transactions before 0.1.4; see `conclave kv history`"
+            "no events that you may see; puts, deletes of single keys and keys that expire with their lease have none; see `conclave kv history`"
         }
-        Some(About::User(_) | About::Role(_) | About::Members) => "no events that you may see",
+        Some(About::Schedule(_) | About::User(_) | About::Role(_) | About::Members) => {
+            "no events that you may see"
+        }
         None => {
             "no events that you may see; routine work has none, such as a lock held for under a second or a job that succeeds at once"
         }

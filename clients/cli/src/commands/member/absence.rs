@@ -75,12 +75,7 @@ pub(super) async fn judge(names: &[String], global: &Global) -> Result<Verdict, 
 }
 
 fn may_vote(name: &str, server: &Readiness) -> bool {
-    // Older servers name only the members that they miss, and no server reports IDs.
-    let known = if server.voters.is_empty() {
-        &server.missing_members
-    } else {
-        &server.voters
-    };
+    // No server reports IDs.
     let is_id = name.len() >= ID_DIGITS_MIN && u64::from_str_radix(name, 16).is_ok();
-    is_id || known.iter().any(|it| it == name)
+    is_id || server.voters.iter().any(|it| it == name)
 }

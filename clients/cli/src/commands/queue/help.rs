@@ -89,8 +89,8 @@ full, the job waits for space. You need read and write permission for that queue
 no group and joins no batch, unless you add --inherit, which needs write permission for the batch.
 The batch then finishes only after the new job.
 
-Several queues need write permission for each, and all members to run 0.1.7 or later. Priorities
-count only within a queue. With --in-order, the later queues can starve.
+Several queues need write permission for each. Priorities count only within a queue. With
+--in-order, the later queues can starve.
 
 --drain waits for jobs that a rate holds back. It leaves delayed jobs and paused groups, and reports
 what each queue has left.
@@ -129,8 +129,8 @@ Exit codes:
 
 pub(super) const SNOOZE: &str = "\
 With --group, an ordered job keeps its place, and an unordered one goes behind the jobs that already
-wait. Only the job is snoozed, with a warning, if it has no group, if there is no space for the
-pause, or until all members run 0.1.7 or later.
+wait. Only the job is snoozed, with a warning, if it has no group, or if there is no space for the
+pause.
 
 Example, after a tenant's server has answered 429 with Retry-After: 60:
   conclave queue snooze \"$number\" \"$token\" 60s --group
@@ -141,8 +141,7 @@ Exit codes:
 
 pub(super) const PAUSE: &str = "\
 A paused queue or group starts no job, but accepts puts, and its running jobs go on. A group need
-not have jobs. Only `conclave queue resume QUEUE --group GROUP` shortens its pause. Pausing a group
-needs all members to run 0.1.7 or later.
+not have jobs. Only `conclave queue resume QUEUE --group GROUP` shortens its pause.
 
 Examples:
   conclave queue pause hooks
@@ -153,8 +152,7 @@ A command under `conclave queue work --snooze 1s` that is told to retry after a 
 
 pub(super) const LIMIT: &str = "\
 The limits apply at once, also to jobs that already wait, and running jobs go on. Omitted limits are
-unchanged. They stay until they are set to 0 or the queue is deleted. This needs all members to run
-0.1.7 or later.
+unchanged. They stay until they are set to 0 or the queue is deleted.
 
 Examples:
   conclave queue create hooks --group-rate 5/s --group-concurrency 4    for each tenant
@@ -169,8 +167,7 @@ the rate and the concurrency from `conclave queue limit`. The last column says w
   rate limit     its next job waits only for the group's rate
   halted         until the dead job is redriven or cancelled
 
-The groups are read in steps, so a long list is not a snapshot. This needs a server of 0.1.7 or
-later.
+The groups are read in steps, so a long list is not a snapshot.
 
 Examples:
   conclave queue groups hooks                   whose backlog is it?
@@ -180,7 +177,7 @@ Examples:
 pub(super) const PROGRESS: &str = "\
 The value is written at once, and does not extend the claim. `conclave queue show` prints it, and
 the next attempt receives it. It stays until the job is done, cancelled or replaced. If the cluster
-has no space for it, or has a member before 0.1.7, this only warns.
+has no space for it, this only warns.
 
 `conclave queue work` does not pass --endpoints or other flags on to its command, so set
 CONCLAVE_ENDPOINTS and any credentials in the worker's environment.
@@ -220,11 +217,10 @@ that do not hold up other clients. Try a search without --redrive or --cancel fi
 
 --cancel finds all matches before it deletes any, and deletes each before the matches that hold it
 back, so none of them starts. It spares those that are done. With -n it deletes the oldest matches,
-and later ones may then start. The exit code is 1 if a match could not be changed. --cancel and
---redrive need a server of 0.1.5 or later.
+and later ones may then start. The exit code is 1 if a match could not be changed.
 
 --finished searches the jobs that --keep-result has kept, by --group, --unique and --body. They have
-only the first 100 bytes of their bodies. It needs all members to run 0.1.7 or later.
+only the first 100 bytes of their bodies.
 
 Examples:
   conclave queue find orders --header customer=42
@@ -262,5 +258,5 @@ Groups are set with `conclave queue put --group`. --halt-on-dead, --unordered an
 --waiting-max, --dead-max and a --group-concurrency above 1. To turn a switch off, give it a value,
 as in --fair=false.
 
---group-rate also applies to jobs that already wait, but not to those without a group. It needs all
-members to run 0.1.7 or later. `conclave queue limit` gives one group limits of its own.";
+--group-rate also applies to jobs that already wait, but not to those without a group.
+`conclave queue limit` gives one group limits of its own.";

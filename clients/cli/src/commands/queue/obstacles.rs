@@ -159,11 +159,7 @@ fn of_job_itself(job: &JobInfo) -> Option<String> {
     } else if job.behind != 0 {
         Some(format!("behind job {}", job.behind))
     } else if job.suspect {
-        // Members of 0.1.5 send no limit.
-        Some(format!(
-            "suspect: at most {} per worker",
-            job.suspect_limit.max(1)
-        ))
+        Some(format!("suspect: at most {} per worker", job.suspect_limit))
     } else {
         job.replaced.then(|| "replaced: runs again".to_owned())
     }

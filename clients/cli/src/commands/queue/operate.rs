@@ -199,7 +199,7 @@ fn changed(requested: &[u64], done: &[u64], how: &str, format: Format) -> Result
         more => format!(" and {} more", more - 1),
     };
     let why = match how {
-        "cancelled" => "not found, already done, or claimed during a cluster upgrade",
+        "cancelled" => "not found, or already done",
         _ => "not found, claimed, done, or dead while another job has the same key",
     };
     let text = format!("not {how}: job {first}{more}: {why}");
@@ -286,14 +286,7 @@ async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
         change.group_rate.get_or_insert_default().burst_max = Some(burst);
     }
     let before = surprises::before(queues, &change.queue).await;
-    // The oldest call that has all options also works in a cluster with older members.
-    let is_about_groups =
-        ordering.is_some() || change.unordered.is_some() || change.group_rate.is_some();
-    match (is_about_groups, policy) {
-        (true, _) => queues.set_options(change.clone()).await?,
-        (false, Some(policy)) => queues.set_policy(&change.queue, policy, settings).await?,
-        (false, None) => queues.configure(&change.queue, settings).await?,
-    }
+    queues.set_options(change.clone()).await?;
     surprises::unchanged_backlog(&before, &change);
     Ok(())
 }

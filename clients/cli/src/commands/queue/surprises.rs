@@ -122,7 +122,7 @@ pub(super) async fn snoozed_alone(queues: &QueueAdmin, number: u64) {
     let why = if info.job.is_some_and(|job| job.group.is_empty()) {
         "it has no group"
     } else {
-        "pausing its group needs space, and all members to run 0.1.7 or later"
+        "there is no space to pause its group"
     };
     output::report_line(&format!("only job {number} was snoozed: {why}"));
 }
