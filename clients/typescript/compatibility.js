@@ -150,12 +150,15 @@ function* assertions({ name, node, isValue, isType }) {
 function incompatibilities() {
   for (const file of program.getSourceFiles()) if (isIn(released, file) || isIn(current, file)) rewrite(file);
   const path = `${released}/assertions.ts`;
-  writeFileSync(
-    path,
-    [`import * as current from "${current}/index.js";`, ...kept.flatMap((it) => [...assertions(it)])].join("\n"),
-  );
-  const diagnostics = ts.getPreEmitDiagnostics(ts.createProgram([path], options));
-  return diagnostics.map((it) => ts.flattenDiagnosticMessageText(it.messageText, "\n"));
+  const statements = kept.flatMap((it) => [...assertions(it)].map((text) => ({ name: it.name, text })));
+  const header = `import * as current from "${current}/index.js";`;
+  writeFileSync(path, [header, ...statements.map((it) => it.text)].join("\n"));
+  return ts.getPreEmitDiagnostics(ts.createProgram([path], options)).map(({ file, start, messageText }) => {
+    const text = ts.flattenDiagnosticMessageText(messageText, "\n");
+    // The changelog announces a break by the name of its export.
+    const statement = file?.fileName === path && statements[file.getLineAndCharacterOfPosition(start).line - 1];
+    return statement ? `${statement.name}: ${text}` : text;
+  });
 }
 
 const breaks = [...removals(), ...incompatibilities()];
