@@ -61,7 +61,7 @@ func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
 		queue: q, claim: &pb.JobClaim{Number: taken.Number, Token: taken.Token},
 		attempt: taken.Attempt, heartbeat: heartbeat,
 	}
-	job.progress = &progress{claim: job.claim, value: taken.GetProgress()}
+	job.progress = &progress{claim: job.claim, wasAbsent: taken.Progress == nil, value: taken.GetProgress()}
 	for _, it := range taken.Job.GetAwaited() {
 		job.Awaited = append(job.Awaited, BatchOutcome{Batch: it.Batch, Done: it.Done, Dead: it.Dead, Cancelled: it.Cancelled})
 	}

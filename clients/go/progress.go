@@ -66,6 +66,8 @@ func rawJSON(text string) json.RawMessage {
 // progress is the latest value of one attempt.
 type progress struct {
 	claim *pb.JobClaim
+	// wasAbsent: the job came without the field.
+	wasAbsent bool
 	// isScheduled: it is in a list of the sender, whose mutex guards this.
 	isScheduled bool
 

@@ -33,8 +33,9 @@ import (
 
 const (
 	// versionSuffix names the apply version of the oldest server that the client supports.
-	versionSuffix = "@10"
-	tooOld        = "the server is too old for this client, which needs 0.1.7 or later; upgrade the servers"
+	versionSuffix     = "@10"
+	tooOld            = "the server is too old for this client, which needs 0.1.7 or later; upgrade the servers"
+	unfinishedUpgrade = "this client needs servers of 0.1.7 or later whose upgrade is finished; finish it"
 )
 
 func isSupported(version string) bool {

@@ -264,6 +264,14 @@ func (w *worker) take(free int) ([]*Job, error) {
 	s.chores.add(1)
 	jobs, err := await(w.stopped, s, subject{kind: kindQueue}, call)
 	s.chores.add(len(jobs) - 1)
+	// A job without progress comes from a cluster whose upgrade to 0.1.7 is unfinished, which would reject reports.
+	if len(jobs) > 0 && jobs[0].progress.wasAbsent {
+		for _, job := range jobs {
+			w.note(job, job.release())
+			s.chores.add(-1)
+		}
+		return nil, newError(ErrUpgradeUnfinished, unfinishedUpgrade)
+	}
 	if len(jobs) > 0 && !w.isInOrder {
 		w.queues = w.queues.after(jobs[len(jobs)-1].Queue())
 	}

@@ -500,7 +500,7 @@ impl Transport {
     }
 
     /// Like [`Transport::once`], for any kind of attempt. `attempt` receives its timeout.
-    pub(crate) async fn retry_until_applied<T, F>(
+    async fn retry_until_applied<T, F>(
         &self,
         retry_timeout: Duration,
         attempt: impl Fn(Duration) -> F,

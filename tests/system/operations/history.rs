@@ -345,7 +345,6 @@ async fn incident(cluster: &Cluster) {
 async fn all_members_agree_after_a_checkpoint_transfer_and_a_restart() {
     const FLAGS: &[&str] = &["--snapshot-count=20", "--log-retention-bytes=1000000"];
     let mut cluster = Cluster::start_with("history-transfer", 3, FLAGS);
-    cluster.leader().await;
     let leader = cluster.leader().await;
     let (away, others) = ((leader + 1) % 3, [leader, (leader + 2) % 3]);
     cluster.kill(away);

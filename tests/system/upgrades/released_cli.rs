@@ -8,7 +8,7 @@ use conclave_harness::{
     conclave_at,
     releases::{LAST_RELEASE, released},
 };
-use conclave_testkit::eventually;
+use conclave_testkit::{eventually, ready};
 
 use crate::support::{
     cli::{fails, ok, run},
@@ -109,4 +109,27 @@ async fn both_clis_work_at_each_step_of_an_upgrade_with_tls_and_users() {
             "{denied:?}"
         );
     }
+}
+
+/// Such a cluster rejects a report that has progress, so the job of a failed attempt would stay claimed.
+#[tokio::test]
+#[ignore = ".ci/run upgrades"]
+async fn a_current_worker_gives_its_job_back_to_a_cluster_whose_upgrade_is_unfinished() {
+    let mut cluster = Cluster::start("held-release", 0);
+    cluster.extend();
+    cluster.install(0, &released(LAST_RELEASE));
+    let members = format!("--members={}", cluster.initial_cluster());
+    cluster.spawn_with(0, &[&members, "--hold-upgrade"]);
+    ready(cluster.ports(0).0).await;
+    let job = ok_old(&cluster, "queue put q x").await;
+
+    let worked = run(&cluster, "queue work q --drain -- echo ran").await;
+    assert_ne!(worked.code, 0, "{worked:?}");
+    assert!(
+        worked.stderr.contains("upgrade is finished") && worked.stdout.is_empty(),
+        "{worked:?}"
+    );
+    let show = format!("queue show {} -o json", job.trim());
+    let shown = run_old(&cluster, &show).await.json();
+    assert_eq!(shown["status"], "ready", "{shown}");
 }

@@ -53,7 +53,6 @@ _TRANSIENT = {
     "TOO_MANY_JOBS",
     "TOO_MANY_LOCKS",
     "TOO_MANY_WAITS",
-    "UPGRADE_UNFINISHED",
 }
 _NO_FIELD = re.compile(r"invalid \w+: unrecognized field name ")
 # The etcd API has no reasons, but its messages are stable.
@@ -81,7 +80,7 @@ class Unrouted(Rejected):
 
 
 class TooOld(errors.Error):
-    """The server lacks a method or field. Unlike its own `UPGRADE_UNFINISHED`, it ends a loop."""
+    """The server lacks a method or field."""
 
     @classmethod
     def because(cls, cause: str) -> Self:
@@ -182,8 +181,6 @@ def is_transient(error: BaseException) -> bool:
     """Whether the cause of this error usually ends by itself."""
     if isinstance(error, errors.Unavailable | errors.SessionLost):
         return True
-    if isinstance(error, TooOld):
-        return False
     return isinstance(error, errors.Error) and error.reason in _TRANSIENT
 
 

@@ -457,9 +457,7 @@ impl Claim {
     }
 
     fn acked(&self, result: Bytes) -> Finish {
-        let mut finish = Finish {
-            ..Finish::default()
-        };
+        let mut finish = Finish::default();
         if result.is_empty() {
             finish.acks.push(self.job.claim());
         } else {

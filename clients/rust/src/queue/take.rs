@@ -24,6 +24,9 @@ use crate::{
     transport::Failed,
 };
 
+const UNFINISHED_UPGRADE: &str =
+    "this client needs servers of 0.1.7 or later whose upgrade is finished; finish it";
+
 /// A request for jobs. Await it to claim them. Created by [`Queue::take`](crate::Queue::take) or
 /// [`QueueSet::take`].
 ///
@@ -135,7 +138,12 @@ impl Take {
         if let Some(reason) = core.lost_now() {
             return Err(Error::SessionLost(reason));
         }
+        let is_upgraded = taken.jobs.iter().all(|job| job.progress.is_some());
         let claims = pending.claims(taken);
+        if !is_upgraded {
+            // Such a cluster would reject reports. Dropping the claims releases their jobs.
+            return Err(Error::old_server(UNFINISHED_UPGRADE.to_owned()));
+        }
         let last = claims.last().ok_or(Error::WaitTimedOut)?;
         self.queues.pass_turn(last.queue());
         Ok(claims)

@@ -284,8 +284,11 @@ impl Server {
         match ClusterClient::new(self.anonymous()).status(request).await {
             Ok(status) if version::is_supported(&status.get_ref().version) => Ok(()),
             Ok(_) => Err(Status::unimplemented(version::TOO_OLD)),
-            // The connection has failed, and the call was not sent.
-            Err(status) if std::error::Error::source(&status).is_some() => {
+            // The connection or a proxy has failed, and the call was not sent.
+            Err(status)
+                if std::error::Error::source(&status).is_some()
+                    || status.code() == tonic::Code::Unavailable && status.details().is_empty() =>
+            {
                 let mut status = Status::unavailable(describe(&status));
                 AuthFailure::Unreached.mark(&mut status);
                 Err(status)

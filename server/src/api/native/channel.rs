@@ -291,7 +291,7 @@ fn run(context: &Arc<ServiceContext>, call: v1::Call) -> Running {
 }
 
 fn unknown(tag: u64, context: &ServiceContext) -> Running {
-    // The Go client matches on this text.
+    // The Rust and Go clients match on this text.
     let unknown = Invalid::Argument("request: there is none that this server knows");
     let reply = failed(tag, &context.status_of(ApiError::from(unknown)));
     Box::pin(async move { reply })
