@@ -17,6 +17,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::APPLY_VERSION_SERVED_MIN,
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, Revision, SessionId},
@@ -165,6 +166,10 @@ impl Primitive for Barriers {
     fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
         let name = self.waits.name_of(&record.key)?;
         Some(Resource::Barrier.write(permit, &text(&name)))
+    }
+
+    fn known_since(_: &BarrierCommand) -> u32 {
+        APPLY_VERSION_SERVED_MIN
     }
 
     fn frees(_: &BarrierCommand) -> bool {

@@ -45,6 +45,7 @@ mod value;
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::APPLY_VERSION_SERVED_MIN,
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, Revision, SessionId},
@@ -342,6 +343,10 @@ impl Primitive for Contenders {
             permit,
             &String::from_utf8_lossy(&name),
         ))
+    }
+
+    fn known_since(_: &Command) -> u32 {
+        APPLY_VERSION_SERVED_MIN
     }
 
     fn frees(command: &Command) -> bool {

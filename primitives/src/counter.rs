@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::APPLY_VERSION_SERVED_MIN,
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, SessionId},
@@ -180,6 +181,10 @@ impl Primitive for Counters {
         }
         let is_counter = record.key.starts_with(COUNTERS);
         is_counter.then(|| Resource::Counter.write(permit, &name_of(record)))
+    }
+
+    fn known_since(_: &CounterCommand) -> u32 {
+        APPLY_VERSION_SERVED_MIN
     }
 
     fn frees(command: &CounterCommand) -> bool {

@@ -6,7 +6,6 @@ use std::fmt;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::APPLY_VERSION_SERVED_MIN,
     auth::{Denied, Permit},
     flow::Flow,
     history::Recorder,
@@ -37,9 +36,7 @@ pub trait Primitive: fmt::Debug + PartialEq + Sized {
     fn rebuild(keyspace: &Keyspace, records: &Records) -> Self;
 
     /// The apply version that this command needs. Members reject it until that version is active.
-    fn known_since(_command: &Self::Command) -> u32 {
-        APPLY_VERSION_SERVED_MIN
-    }
+    fn known_since(command: &Self::Command) -> u32;
 
     /// Whether the command frees resources, like a release. Such commands take priority, and an
     /// overloaded server does not reject them.

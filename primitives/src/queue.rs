@@ -64,7 +64,7 @@ mod suspects;
 mod totals;
 
 use conclave_core::{
-    apply_version::CLAIM_EVENTS_SINCE,
+    apply_version::{APPLY_VERSION_SERVED_MIN, CLAIM_EVENTS_SINCE},
     auth::{Denied, Permit},
     flow::Flow,
     history::Recorder,
@@ -285,6 +285,10 @@ impl Primitive for Queues {
 
     fn permits_record(&self, permit: &Permit<'_>, record: &Record) -> Option<Result<(), Denied>> {
         self.permits_claim_or_wait(permit, record)
+    }
+
+    fn known_since(_: &QueueCommand) -> u32 {
+        APPLY_VERSION_SERVED_MIN
     }
 
     fn frees(command: &QueueCommand) -> bool {

@@ -17,7 +17,7 @@ mod responses;
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::FREE_PIN_MOVES_SINCE,
+    apply_version::{APPLY_VERSION_SERVED_MIN, FREE_PIN_MOVES_SINCE},
     auth::{Denied, Permit},
     history::Recorder,
     ids::{LogTime, SessionId},
@@ -73,6 +73,10 @@ impl Primitive for SafePoints {
             pins: Readers::rebuild(PINS, records),
             holds: Readers::rebuild(HOLDS, records),
         }
+    }
+
+    fn known_since(_: &SafePointCommand) -> u32 {
+        APPLY_VERSION_SERVED_MIN
     }
 
     fn frees(command: &SafePointCommand) -> bool {

@@ -9,7 +9,7 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::TRIMMED_SEQUENCES_SINCE,
+    apply_version::{APPLY_VERSION_SERVED_MIN, TRIMMED_SEQUENCES_SINCE},
     auth::{Denied, Permit},
     flow::Flow,
     history::Recorder,
@@ -100,6 +100,10 @@ impl Primitive for Sequences {
             lease,
             ..NamedSessions::sender(command.session_id)
         }
+    }
+
+    fn known_since(_: &SequenceCommand) -> u32 {
+        APPLY_VERSION_SERVED_MIN
     }
 
     fn frees(command: &SequenceCommand) -> bool {

@@ -30,7 +30,7 @@ pub mod net;
 mod node;
 mod peers;
 mod random;
-mod releases;
+pub mod releases;
 pub mod server;
 pub mod storage;
 mod throttle;

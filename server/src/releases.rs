@@ -2,7 +2,7 @@
 //!
 //! A rolling upgrade is possible only from the last release. For example, a member of 0.1.6 lacks
 //! the apply version that a leader of this release switches to at once, and would stop at that entry.
-//! So peers compare their releases when they connect, and reject any before [`OLDEST_PEER`].
+//! So peers compare their releases when they connect, and reject any before 0.1.7.
 
 /// The first release that supports [`APPLY_VERSION_SERVED_MIN`].
 ///
@@ -21,7 +21,7 @@ fn numbers(version: &str) -> impl Iterator<Item = u32> {
 }
 
 /// Says that these peers are too old, and what to do about it.
-pub(crate) fn rejection_of(peers: &str) -> String {
+pub fn rejection_of(peers: &str) -> String {
     format!(
         "the release of {peers} is older than {OLDEST_PEER}, so it cannot form a cluster with {}; \
          upgrade all members to {OLDEST_PEER} first, or stop all members and start them all on the \

@@ -476,8 +476,10 @@ pub enum StorageError {
     RestoreUnfinished { path: PathBuf },
     #[error(
         "--hold-upgrade cannot keep a rollback possible: the data in {} has apply version {version}, \
-         and this release serves only from version {APPLY_VERSION_SERVED_MIN}; finish the upgrade to \
-         {OLDEST_PEER} first, or save a snapshot with the old program and start without the flag",
+         and this release serves only from version {APPLY_VERSION_SERVED_MIN}; go back to the old \
+         program, and finish an upgrade to {OLDEST_PEER} first; or save a snapshot, and start without the \
+         flag, which switches the whole cluster even if other members hold the upgrade; if the cluster \
+         has switched already, just remove the flag",
         path.display()
     )]
     TooOldToHold { path: PathBuf, version: u32 },

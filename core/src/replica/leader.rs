@@ -209,7 +209,8 @@ impl Leadership {
         (has_applied_all || planted!(ProposeWhileReplaying)) && !self.awaits_clocks(base)
     }
 
-    /// Whether it may propose more than the end of a restore, and the apply version that is served.
+    /// Whether it may propose any entry. Below the version that is served, a current leader proposes
+    /// only the end of a restore, and the raise to that version.
     fn may_propose<M: Machine>(&self, base: &Base<M>) -> bool {
         self.is_current(base) && !base.awaits_version()
     }
@@ -250,7 +251,7 @@ impl<M: Machine> Leader<'_, M> {
         }
         self.confirm_timestamps(arrived.timestamps);
         if !self.may_propose() {
-            self.raise_apply_version();
+            self.leave_old_version();
             return self.hold(commands);
         }
         let mut commands = self.batched(commands);

@@ -3,7 +3,8 @@
 //! A cluster that starts on old data, or on none, is below [`APPLY_VERSION_SERVED_MIN`]. Its leader
 //! first applies the old log by its own rules, and then raises the version to that one. It does not
 //! wait for absent members, since all that can connect support it. Until then, it proposes nothing
-//! else, and no member serves clients. A later version must wait until every member supports it.
+//! else, and no member serves clients. Only a leader that holds the upgrade resigns instead. A later
+//! version must wait until every member supports it.
 //!
 //! A member stops at an unknown command, so a node accepts a newer command only once its version is
 //! active. Versions are activated by an entry, which any leader that could append the command has
@@ -22,7 +23,27 @@ use crate::{
 fn known_since<M: Machine>(body: &Body) -> u32 {
     match body {
         Body::Machine(bytes) => M::decode(bytes.clone()).map_or(u32::MAX, |it| M::known_since(&it)),
-        _ => APPLY_VERSION_SERVED_MIN,
+        Body::OpenSession(_)
+        | Body::CloseSession(_)
+        | Body::ExpireSessions(_)
+        | Body::AttachSession(_)
+        | Body::WithdrawRequest(_)
+        | Body::GrantLease(_)
+        | Body::RevokeLease(_)
+        | Body::Txn(_)
+        | Body::Put(_)
+        | Body::DeleteRange(_)
+        | Body::GuardedWrite(_)
+        | Body::Compact(_)
+        | Body::NoSpace(_)
+        | Body::ReserveTimestamps(_)
+        | Body::RaiseTimestamps(_)
+        | Body::AcceptClocks(_)
+        | Body::ChangeAuth(_)
+        | Body::ChangeMembers(_)
+        | Body::PublishMember(_)
+        | Body::RaiseApplyVersion(_)
+        | Body::FinishRestore(_) => APPLY_VERSION_SERVED_MIN,
     }
 }
 

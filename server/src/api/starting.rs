@@ -28,6 +28,6 @@ pub(super) async fn hold(context: &ServiceContext, is_native: bool) -> Result<()
     if context.wait_until(within, || is_over(context)).await {
         Ok(())
     } else {
-        Err(ApiError::CatchingUp)
+        Err(context.why_no_calls())
     }
 }

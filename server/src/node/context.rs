@@ -11,7 +11,7 @@ use std::{
 };
 
 use conclave_core::{
-    apply_version::APPLY_VERSION_LATEST,
+    apply_version::{APPLY_VERSION_FIRST, APPLY_VERSION_LATEST, APPLY_VERSION_SERVED_MIN},
     flow::Flow,
     history::AUDIT_TARGET,
     ids::{Attachment, Revision, SessionId, Term},
@@ -259,6 +259,18 @@ impl ServiceContext {
     /// Hashes this member's keys at a revision, by default the latest.
     pub(crate) async fn hash(&self, at: Option<Revision>) -> Result<Answer, ApiError> {
         self.ask(Request::Hash(at)).await
+    }
+
+    /// The error for a call to a member that does not take any yet.
+    pub(crate) fn why_no_calls(&self) -> ApiError {
+        let status = self.handle.status();
+        let is_old =
+            (APPLY_VERSION_FIRST..APPLY_VERSION_SERVED_MIN).contains(&status.apply_version);
+        if is_old && status.applied >= status.committed {
+            ApiError::AwaitsVersion
+        } else {
+            ApiError::CatchingUp
+        }
     }
 
     /// Retries while a new cluster agrees on an apply version, which is quick if all members are

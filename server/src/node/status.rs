@@ -13,8 +13,8 @@
 use std::collections::HashMap;
 
 use conclave_core::{
-    auth::Denied, keyspace::RevisionError, limits, replica::Failure, requests::NotRun,
-    session::EndReason,
+    apply_version::APPLY_VERSION_SERVED_MIN, auth::Denied, keyspace::RevisionError, limits,
+    replica::Failure, requests::NotRun, session::EndReason,
 };
 use conclave_primitives::{
     coordinator::Rejection,
@@ -96,6 +96,12 @@ pub(crate) enum ApiError {
     /// This member cannot authorize calls yet. Clients treat it like a missing leader.
     #[error("this member is catching up after its start")]
     CatchingUp,
+    /// Likewise, because its data has an apply version that is not served.
+    #[error(
+        "this member has the data of an earlier release, and waits for a leader that switches to \
+         apply version {APPLY_VERSION_SERVED_MIN}; start a majority on this release"
+    )]
+    AwaitsVersion,
     /// The client read a stream too slowly and its queue overflowed.
     #[error("the stream was read too slowly and missed events")]
     SlowReader,
@@ -113,7 +119,9 @@ impl ApiError {
     /// The same with another message.
     pub(crate) fn status_with(&self, message: String, leader: Option<&str>) -> Status {
         let mut metadata = self.metadata();
-        if let (Some(leader), Self::Failed(_) | Self::CatchingUp) = (leader, self) {
+        if let (Some(leader), Self::Failed(_) | Self::CatchingUp | Self::AwaitsVersion) =
+            (leader, self)
+        {
             metadata.insert("leader".to_owned(), leader.to_owned());
         }
         let (code, reason) = self.code_and_reason();
@@ -158,7 +166,9 @@ impl ApiError {
                 Failure::OutcomeUnknown => (Code::Unavailable, "OUTCOME_UNKNOWN"),
                 Failure::ShuttingDown => (Code::Unavailable, "SHUTTING_DOWN"),
             },
-            Self::CatchingUp | Self::NoIssuerKeys(_) => (Code::Unavailable, "NOT_LEADER"),
+            Self::CatchingUp | Self::AwaitsVersion | Self::NoIssuerKeys(_) => {
+                (Code::Unavailable, "NOT_LEADER")
+            }
             Self::LoginEnded => (Code::Unavailable, "OUTCOME_UNKNOWN"),
             Self::SlowReader => (Code::ResourceExhausted, "OVERLOADED"),
             Self::Internal(_) => (Code::Internal, "INTERNAL"),
@@ -187,7 +197,7 @@ impl ApiError {
             Self::Failed(failure) => {
                 vec![("may_have_applied", failure.may_have_applied().to_string())]
             }
-            Self::SlowReader | Self::CatchingUp | Self::NoIssuerKeys(_) => {
+            Self::SlowReader | Self::CatchingUp | Self::AwaitsVersion | Self::NoIssuerKeys(_) => {
                 vec![("may_have_applied", false.to_string())]
             }
             Self::LoginEnded | Self::Internal(_) => {

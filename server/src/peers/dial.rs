@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use conclave_core::{ids::NodeId, log::Recovered, node::Handle, roster::Roster};
 use conclave_primitives::Coordinator;
-use conclave_proto::internal::PeerFrame;
+use conclave_proto::internal::{PeerFrame, PeerGreeting};
 use conclave_tls::explain;
 use tokio::time::{self, Instant, MissedTickBehavior};
 use tokio_stream::{StreamExt as _, wrappers::IntervalStream};
@@ -150,16 +150,23 @@ async fn connect(
 /// Whether the peer at this address accepts the member with this log, and is too old for it. The
 /// greeting is all that it gets, so it changes nothing.
 pub(crate) async fn runs_old_release(dialler: &Dialler, url: &Url, log: &Recovered) -> bool {
+    let response = greet(dialler, url, greeting(log, random())).await;
+    response.is_ok_and(|it| it.greeting.is_some() && releases::is_too_old(&it.version))
+}
+
+/// Returns the response to a greeting. A member of the same cluster names its release in that, even
+/// if it rejects the sender.
+pub(super) async fn greet(
+    dialler: &Dialler,
+    url: &Url,
+    greeting: PeerGreeting,
+) -> Result<PeerFrame, LinkError> {
     let first = PeerFrame {
-        greeting: Some(greeting(log, random())),
+        greeting: Some(greeting),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         ..PeerFrame::default()
     };
-    let Ok(mut wire) = dial(dialler, url).await else {
-        return false;
-    };
-    let response = exchange(&mut wire, &first).await;
-    response.is_ok_and(|it| it.greeting.is_some() && releases::is_too_old(&it.version))
+    exchange(&mut dial(dialler, url).await?, &first).await
 }
 
 /// Queries a member for its cluster ID and cluster configuration.

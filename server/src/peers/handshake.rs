@@ -49,7 +49,11 @@ use super::{
     dialler::CONNECT_WITHIN,
     lineage::{Lineage, LineageFile},
 };
-use crate::{config::options::Url, releases, storage};
+use crate::{
+    config::options::Url,
+    releases::{self, OLDEST_PEER},
+    storage,
+};
 
 /// For this long after its first start, a member loses almost nothing by stopping. So it then stops
 /// even for a peer of another cluster that has no leader.
@@ -102,7 +106,14 @@ impl Peers {
                 self.releases().insert(from, version.collect());
             }
             if releases::is_too_old(&frame.version) {
-                return Err(releases::rejection_of(&format!("member {from}")));
+                let name = self
+                    .link(from)
+                    .map_or_else(|| from.to_string(), |it| it.member.name);
+                return Err(format!(
+                    "member {name} runs a release before {OLDEST_PEER}, and so cannot be a peer of {}; \
+                     upgrade that member, which keeps its data",
+                    env!("CARGO_PKG_VERSION")
+                ));
             }
         }
         // A configuration that never listed this member is outdated or from another cluster.

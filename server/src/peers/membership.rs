@@ -10,16 +10,16 @@ use conclave_core::{
     replica::Status,
     roster::Roster,
 };
-use conclave_proto::internal::{PeerFrame, SeatRequest, Standing};
+use conclave_proto::internal::{PeerFrame, PeerGreeting, SeatRequest, Standing};
 use tokio::{
     sync::{mpsc, oneshot},
     time,
 };
 
 use super::{
-    Dialler, Peers,
+    Dialler, PROTOCOL, Peers,
     accept::first_frame,
-    dial::{LinkError, ask_for_configuration},
+    dial::{LinkError, ask_for_configuration, greet},
     standing,
     wire::Wire,
 };
@@ -54,7 +54,8 @@ pub(crate) async fn ask(dialler: &Dialler, url: &Url) -> Result<Presence, LinkEr
     standing::read(frame)
 }
 
-/// Sends a request to the process that has sent `view`. It gets the password only if it needs one.
+/// Sends a request to the process that has sent `view`. It gets the password only if it needs one,
+/// and nothing if it is too old to be a peer.
 pub(crate) async fn request(
     dialler: &Dialler,
     url: &Url,
@@ -67,6 +68,20 @@ pub(crate) async fn request(
     if (cluster, standing.process) != (Some(view.cluster), view.process) {
         let reason = "another process responds at its address now";
         return Err(LinkError::Rejected(reason.to_owned()));
+    }
+    let version = if theirs.version.is_empty() {
+        // 0.1.7 names its release only in response to a greeting. This one is from no member.
+        let nobody = PeerGreeting {
+            cluster_id: view.cluster,
+            protocol: PROTOCOL,
+            ..PeerGreeting::default()
+        };
+        greet(dialler, url, nobody).await?.version
+    } else {
+        theirs.version
+    };
+    if releases::is_too_old(&version) {
+        return Err(LinkError::Rejected(releases::rejection_of("that member")));
     }
     if !standing.needs_login {
         (request.user, request.password) = Default::default();
@@ -168,6 +183,7 @@ impl Peers {
             roster: Some(self.named_members(status).to_schema()),
             lineage: self.lineage().get().to_schema(),
             has_leader: status.leader.is_some(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             standing: Some(Standing {
                 voters_needed: self.voters_needed() as u32,
                 needs_login: status.auth.is_enabled() && !origin.is_certified,

@@ -26,7 +26,7 @@ pub enum ServerError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// Members of an old release deny this one a majority.
-    #[error("{0}; this member's old program can still start on its data")]
+    #[error("{0}; the old program can still start with this data directory")]
     OldPeers(String),
     /// The server cannot listen on an address.
     #[error(transparent)]

@@ -43,9 +43,9 @@ pub(super) fn check(settings: &Settings, storage: &Storage) -> Result<(), Server
     if let Some(from) = version {
         tracing::warn!(
             from,
-            "the data has an old apply version: this member serves no client until the cluster has \
-             switched to version {APPLY_VERSION_SERVED_MIN}, which ends every rollback; a leader of \
-             this release does that at once, and one of {OLDEST_PEER} unless a member holds the upgrade"
+            "the data has an old apply version, so this member serves no client until the cluster has \
+             switched to version {APPLY_VERSION_SERVED_MIN}; a leader of this release does that at \
+             once, whatever other members hold, and no release before {OLDEST_PEER} can return then"
         );
     }
     Ok(())

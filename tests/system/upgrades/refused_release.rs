@@ -258,6 +258,16 @@ async fn a_new_server_with_a_list_of_members_does_not_get_itself_added() {
 
 #[tokio::test]
 #[ignore = ".ci/run refused_release"]
+async fn a_new_server_that_is_to_join_does_not_get_itself_added() {
+    let mut cluster = start_old("refused-join", 3, List::InitialCluster).await;
+    let writer = Writer::start(&cluster);
+    let flag = format!("--join={}", cluster.endpoints()[0]);
+    cluster.extend();
+    assert_stays_out(&mut cluster, writer, &flag).await;
+}
+
+#[tokio::test]
+#[ignore = ".ci/run refused_release"]
 async fn a_new_server_does_not_take_the_seat_that_an_operator_has_added() {
     let mut cluster = start_old("refused-seat", 3, List::InitialCluster).await;
     let writer = Writer::start(&cluster);

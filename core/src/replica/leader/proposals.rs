@@ -167,6 +167,20 @@ impl<M: Machine> Leader<'_, M> {
             || rates.others.is_exhausted && has_room(Mark::Keys)
     }
 
+    /// Raises an apply version that is not served. A member that holds the upgrade can have joined a
+    /// cluster at such a version, and leaves the lead to those that serve it.
+    pub(super) fn leave_old_version(&mut self) {
+        let is_held = self.base.config.hold_upgrade && self.base.apply_version() > 0;
+        if !is_held {
+            self.raise_apply_version();
+        } else if self.base.awaits_version()
+            && self.own.is_current(self.base)
+            && !self.base.consensus.is_handing_over()
+        {
+            self.priorities.resign(self.base, Some(self.own));
+        }
+    }
+
     /// Proposes raising the apply version, if possible and not already proposed.
     pub(super) fn raise_apply_version(&mut self) {
         if let Some(version) = next_version(self.base, self.base.roster()) {

@@ -1,5 +1,8 @@
 //! Tests of compaction, the quota, diverged states and apply versions.
 
+use conclave_core::log::EntryKind;
+use conclave_proto::internal;
+
 use super::*;
 
 #[test]
@@ -233,4 +236,89 @@ fn one_member_that_holds_the_upgrade_keeps_the_apply_version_of_the_cluster() {
     let outcome = &cluster.nodes[&leader].outcomes[&new];
     assert!(matches!(outcome, Ok(AnswerBody::Machine(Ok(_)))));
     cluster.assert_equal_states();
+}
+
+/// Three members whose logs end with a raise to the version before the one that is served.
+fn with_old_logs(holds: &[NodeId]) -> Cluster {
+    let version = APPLY_VERSION_SERVED_MIN - 1;
+    let raise = Command {
+        body: Some(command::Body::RaiseApplyVersion(
+            internal::RaiseApplyVersion { version },
+        )),
+        ..Command::default()
+    };
+    let entry = internal::Entry {
+        stamp: None,
+        commands: vec![raise],
+    };
+    let mut cluster = Cluster::new(3);
+    for id in (1..=3).map(NodeId) {
+        let mut log = cluster.nodes[&id].log.clone();
+        log.membership.admitted = true;
+        log.hard_state = HardState {
+            term: 1,
+            vote: 0,
+            commit: 1,
+        };
+        log.entries = vec![LogEntry {
+            index: 1,
+            term: 1,
+            kind: EntryKind::Normal,
+            data: entry.encode_to_vec().into(),
+        }];
+        let config = Config {
+            hold_upgrade: holds.contains(&id),
+            ..config(&log, 1)
+        };
+        let state = State::new(log.identity.cluster);
+        let now = Now {
+            boot_us: 0,
+            date_ms: 0,
+        };
+        let replica = whole_log_replica(config, log.clone(), Some(state), now);
+        cluster.nodes.insert(id, Node::with(replica, log));
+    }
+    cluster
+}
+
+fn apply_version_of(cluster: &Cluster, id: NodeId) -> u32 {
+    cluster.nodes[&id].replica.state().system().apply_version()
+}
+
+#[test]
+fn a_leader_on_old_data_first_raises_the_version_although_a_member_is_absent() {
+    let mut cluster = with_old_logs(&[]);
+    cluster.cut.push(NodeId(3));
+    cluster.run_ms(4_000);
+    let leader = cluster.leader();
+    assert_eq!(apply_version_of(&cluster, leader), APPLY_VERSION_SERVED_MIN);
+    let entries = cluster.nodes[&leader].log.entries[1..].iter();
+    let mut commands =
+        entries.flat_map(|it| internal::Entry::decode(it.data.clone()).unwrap().commands);
+    let first = commands.next().unwrap().body;
+    assert!(
+        matches!(first, Some(command::Body::RaiseApplyVersion(_))),
+        "{first:?}"
+    );
+}
+
+#[test]
+fn a_leader_on_old_data_that_holds_the_upgrade_leaves_the_raise_to_another() {
+    let holders = [NodeId(1), NodeId(2)];
+    let mut cluster = with_old_logs(&holders);
+    cluster.cut.push(NodeId(3));
+    cluster.run_ms(10_000);
+    for id in holders {
+        assert!(
+            cluster.nodes[&id].replica.state().applied() > 1,
+            "no leader was elected"
+        );
+        assert_eq!(apply_version_of(&cluster, id), APPLY_VERSION_SERVED_MIN - 1);
+    }
+    cluster.cut.clear();
+    cluster.run_ms(10_000);
+    assert_eq!(
+        apply_version_of(&cluster, NodeId(1)),
+        APPLY_VERSION_SERVED_MIN
+    );
 }

@@ -131,7 +131,9 @@ impl From<AuthError> for Error {
 impl From<ApiError> for Error {
     fn from(shared: ApiError) -> Self {
         match shared {
-            ApiError::CatchingUp | ApiError::NoIssuerKeys(_) => Self::Behind,
+            ApiError::CatchingUp | ApiError::AwaitsVersion | ApiError::NoIssuerKeys(_) => {
+                Self::Behind
+            }
             ApiError::LoginRejected(_) => Self::Api(Denied::LoginOver.into()),
             ApiError::Revision(error) => Self::Revision(error),
             shared @ (ApiError::Invalid(_)
@@ -415,6 +417,7 @@ fn api_error(error: &ApiError) -> (Code, &'static str) {
         | ApiError::TransferFailed(_)
         | ApiError::TooFarAhead(_)
         | ApiError::CatchingUp
+        | ApiError::AwaitsVersion
         | ApiError::NoIssuerKeys(_)
         | ApiError::SlowReader => {
             tracing::error!(refusal = %error, "bug: unexpected error for the etcd API");

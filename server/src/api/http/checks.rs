@@ -116,7 +116,7 @@ impl Check {
         match self {
             Self::None => Ok(()),
             Self::HasState if !context.handle.takes_calls() => {
-                Err(ApiError::CatchingUp.to_string())
+                Err(context.why_no_calls().to_string())
             }
             Self::HasState if context.handle.status().is_behind => Err(
                 "this member is waiting for a checkpoint from another member, or for entries"

@@ -6,6 +6,7 @@ use std::{io, thread};
 use conclave_server::{
     bootstrap::Founders,
     options::{ClusterState, Options, Url},
+    releases,
     server::shutdown::Shutdown,
 };
 use tokio::{
@@ -19,7 +20,7 @@ use crate::{
     common::{
         connect::connect,
         discovery::{SrvArgs, address_of, resolve},
-        failure::{Failure, USAGE},
+        failure::{Failure, GENERAL, USAGE},
         global::Global,
     },
 };
@@ -28,7 +29,12 @@ use crate::{
 /// this address is not added again. Returns the ID if this call added it.
 pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Option<u64>, Failure> {
     let own = own_url(options)?.to_string();
-    let members = connect(global)?.members();
+    let client = connect(global)?;
+    if let Some(old) = client.status().await.iter().find(|it| it.is_too_old()) {
+        let message = format!("--join: {}", releases::rejection_of(&old.endpoint));
+        return Err(Failure::new(GENERAL, message));
+    }
+    let members = client.members();
     let all = member::all(&members).await?;
     let urls = all.iter().flat_map(|member| &member.peer_urls);
     let is_own = |url: &&String| address_of(url) == address_of(&own);
