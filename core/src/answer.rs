@@ -25,23 +25,10 @@ pub struct Answer<M: Machine> {
     pub revision: Revision,
     /// The term at the time of the response.
     pub term: Term,
-    /// Whether the request waited in a queue, as far as this member knows. For a renewal, which
-    /// never does, whether an event of its session may be waiting to be heard.
+    /// Whether the request waited in a queue, as far as this member knows.
     pub has_waited: bool,
     /// The result.
     pub body: AnswerBody<M>,
-}
-
-impl<M: Machine> Answer<M> {
-    /// Whether this answers the renewal of a session that may have had an event within its last
-    /// TTL.
-    ///
-    /// The client may have missed that event, so the server can add the session's current grants
-    /// and claims to its response.
-    pub fn has_news(&self) -> bool {
-        // Programs build this struct and match on its body, so neither can gain a field.
-        self.has_waited && matches!(self.body, AnswerBody::Renewed { .. })
-    }
 }
 
 /// See [`Answer`].
@@ -73,6 +60,9 @@ pub enum AnswerBody<M: Machine> {
     Renewed {
         /// Its TTL. The session lives at least this long after the renewal was sent.
         ttl_ms: u64,
+        /// Whether the session may have had an event within its last TTL. The client may have missed
+        /// that, so the server can add the session's current grants and claims to its response.
+        has_news: bool,
     },
     /// Response to `Input::TimeLeft` for a live session.
     TimeLeft {

@@ -28,8 +28,6 @@ pub use schedule::Schedule;
 pub use sim::SimCheckpoints;
 pub use start::{ReadError, RestoreError, choose, manifest, read, restore, verify};
 pub use store::{CheckpointStore, Slot};
-pub use writer::{Done, Sink, WriteError, Writer, adopt, keep_two};
+pub use writer::{Done, Sink, WriteError, Writer, adopt, keep_only, keep_two, make_room};
 
 pub use crate::state::{FrozenState, Part};
-
-pub use self::writer::{keep_only, make_room};

@@ -130,38 +130,15 @@ pub struct Stores<M: Machine, D> {
     pub log_bytes_max: u64,
 }
 
-/// Creates a node and its handle. The whole log stays in memory; see [`open_bounded`].
-pub fn open<M: Machine + Send + 'static, D: Disk>(
-    config: Config,
-    stores: Stores<M, D>,
-    outlets: Outlets<M>,
-) -> (Handle<M>, Node<M, D>) {
-    let allowance = Allowance::default().with_log_cache(u64::MAX);
-    assemble(config, allowance, Evicted::default(), stores, outlets)
-}
-
 /// Creates a node that stays within an allowance, and its handle. `evicted` comes from
 /// [`Log::open_lazily`], and `reader` from the log's disk. Fails if a thread cannot be started.
-pub fn open_bounded<M: Machine + Send + 'static, D: Disk>(
+pub fn open<M: Machine + Send + 'static, D: Disk>(
     config: Config,
     allowance: Allowance,
     (evicted, reader): (Evicted, RangeReader),
     stores: Stores<M, D>,
     outlets: Outlets<M>,
 ) -> io::Result<(Handle<M>, Node<M, D>)> {
-    let (handle, mut node) = assemble(config, allowance, evicted, stores, outlets);
-    let wake = Arc::clone(&node.shared.wake);
-    node.log_reader = Some(LogReader::start(reader, move || wake())?);
-    Ok((handle, node))
-}
-
-fn assemble<M: Machine + Send + 'static, D: Disk>(
-    config: Config,
-    allowance: Allowance,
-    evicted: Evicted,
-    stores: Stores<M, D>,
-    outlets: Outlets<M>,
-) -> (Handle<M>, Node<M, D>) {
     let Stores {
         mut log,
         recovered,
@@ -178,6 +155,8 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
     let handle = Handle {
         shared: Arc::clone(&shared),
     };
+    let wake = Arc::clone(&shared.wake);
+    let log_reader = LogReader::start(reader, move || wake())?;
     let schedule = Schedule::new(checkpoint_every, log_bytes_max, newest);
     let now = now();
     let node = Node {
@@ -186,7 +165,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         packer: None,
         disk_monitor: None,
         log_keeper: LogKeeper::new(log, now.boot_us),
-        log_reader: None,
+        log_reader,
         requests: Requests::new(allowance),
         checkpoints: Checkpoints::new(checkpoints, schedule, Arc::clone(&shared)),
         outputs,
@@ -196,7 +175,7 @@ fn assemble<M: Machine + Send + 'static, D: Disk>(
         give_up_us: None,
     };
     node.publish();
-    (handle, node)
+    Ok((handle, node))
 }
 
 /// A cluster member with its log. Dropping it fails all pending requests.
@@ -206,8 +185,7 @@ pub struct Node<M: Machine, D: Disk> {
     packer: Option<Packer>,
     disk_monitor: Option<DiskMonitor>,
     log_keeper: LogKeeper<D>,
-    /// `None` if the whole log stays in memory.
-    log_reader: Option<LogReader>,
+    log_reader: LogReader,
     requests: Requests<M>,
     checkpoints: Checkpoints<M>,
     outputs: Outputs<M>,
@@ -281,9 +259,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
         // Compact before handing out the log: under load it is rarely back by the next iteration.
         self.checkpoints
             .compact_log(&mut self.replica, &mut self.log_keeper, now.boot_us)?;
-        if let Some(reader) = &mut self.log_reader {
-            reader.finish_reads(&mut self.replica, &self.shared, now.boot_us)?;
-        }
+        self.log_reader
+            .finish_reads(&mut self.replica, &self.shared, now.boot_us)?;
         inputs.extend(self.inputs(inbox));
         if stopping && self.give_up_us.is_none() {
             self.give_up_us = Some(now.boot_us.saturating_add(self.election_us));
@@ -421,10 +398,8 @@ impl<M: Machine + Send + 'static, D: Disk> Node<M, D> {
 
     /// Starts the reads that the replica needs, unless a save has the log.
     fn start_log_reads(&mut self) {
-        if let Some(reader) = &self.log_reader
-            && let Some(log) = self.log_keeper.log()
-        {
-            reader.start_reads(&mut self.replica, log);
+        if let Some(log) = self.log_keeper.log() {
+            self.log_reader.start_reads(&mut self.replica, log);
         }
     }
 

@@ -15,7 +15,10 @@ use conclave_fuzz::{Caps, join, split, target};
 use conclave_proto::internal::{
     Command, Forward, LoadRequest, PeerFrame, PeerMessage, SeatRequest, peer_message::Message,
 };
-use conclave_server::{options::Options, fuzzing::{PeerPort, read_presence, write_presence}};
+use conclave_server::{
+    fuzzing::{PeerPort, read_presence, write_presence},
+    options::Options,
+};
 use prost::Message as _;
 use tempfile::TempDir;
 use tokio::{

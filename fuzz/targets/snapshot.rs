@@ -15,7 +15,10 @@ use aws_lc_rs::digest::{SHA256, digest};
 use conclave_core::checkpoint;
 use conclave_fuzz::{checkpoints, repair, seeds, target};
 use conclave_proto::internal::checkpoint_record::Record;
-use conclave_server::{fuzzing::export, storage::snapshot::{Contents, Snapshot}};
+use conclave_server::{
+    fuzzing::export,
+    storage::snapshot::{Contents, Snapshot},
+};
 
 target!(seeds, check);
 

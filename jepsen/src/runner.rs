@@ -14,7 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use conclave_core::log::LogEntry;
+use conclave_core::{
+    apply_version::{APPLY_VERSION_LATEST, APPLY_VERSION_SERVED_MIN},
+    log::LogEntry,
+};
 
 use crate::{
     checkers::STAYS_UP,
@@ -231,6 +234,9 @@ fn conclude(options: &Options, report: &Report, started: Instant) -> ExitCode {
     let mut missing = report.tally.missing();
     missing
         .retain(|word| *word != "slow_leader_disk" || !options.required().has(Workload::Members));
+    // Until a release has a new apply version, there is none to switch to.
+    let can_upgrade = APPLY_VERSION_LATEST > APPLY_VERSION_SERVED_MIN;
+    missing.retain(|word| can_upgrade || !matches!(*word, "upgraded_midway" | "not_upgraded"));
     // The result of a timed run must not depend on the speed of the machine.
     let is_long = options.real_seconds.is_none() && report.seeds >= COMPLETE_FROM_SEEDS;
     let incomplete = is_long && !missing.is_empty();

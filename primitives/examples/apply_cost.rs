@@ -15,8 +15,7 @@ use conclave_core::{
     state::State,
 };
 use conclave_primitives::{
-    Coordinator,
-    contention::{self},
+    Coordinator, contention,
     coordinator::{self, Reply},
     queue,
 };

@@ -60,19 +60,20 @@ use conclave_core::{
 use conclave_proto::internal::{Guard, Request, kept_answer, primitive_command};
 
 use self::slots::InvalidJoin;
-pub use self::{census::Census, penalty::Bench, value::is_forced_out};
 pub use self::{
+    census::Census,
     contenders::Contenders,
     deadlock::DeadlockWait,
     details::{Candidacy, Detailed, Details},
     election::{ElectionInfo, Leader},
     listing::{Contender, LockInfo},
     mode::{Mode, validate_locks},
+    penalty::Bench,
     rules::{Grant, Held, LossReason, Note, Waiting},
     sets::Standing,
     succession::StepDown,
     transfer::{Obstacle, Transfer},
-    value::is_lock_delay,
+    value::{is_forced_out, is_lock_delay},
 };
 use crate::{
     Invalid,

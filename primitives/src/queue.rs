@@ -84,21 +84,10 @@ use conclave_proto::internal::{
 
 pub use self::{
     announcements::ClaimEnd,
-    commands::reports::snooze_ms,
-    queries::{
-        groups::{GroupPage, GroupQuery},
-        kept::Cursor,
-    },
-    stored::newest_job,
-};
-pub(crate) use self::{
-    announcements::claims_of,
-    stored::{are_consistent, is_well_formed},
-};
-pub use self::{
     calendar::{Calendar, Interval, more_dates, upcoming},
     commands::{
         Numbers,
+        reports::snooze_ms,
         retries::TIMED_OUT,
         schedules::{cron_as_written, has_same_rule},
     },
@@ -107,11 +96,18 @@ pub use self::{
     queries::{
         JobInfo, Query, QueryResult, QueueInfo, Which,
         find::{Found, Search, SearchStep},
+        groups::{GroupPage, GroupQuery},
+        kept::Cursor,
         progress::{BatchInfo, BatchQuery},
     },
     shortage::Shortage,
     status::{Counts, Stage, Status},
+    stored::newest_job,
     totals::Totals,
+};
+pub(crate) use self::{
+    announcements::claims_of,
+    stored::{are_consistent, is_well_formed},
 };
 use self::{
     commands::{Commands, parking, reports},

@@ -47,8 +47,10 @@ use tokio::{
 };
 use tokio_util::task::TaskTracker;
 
-pub use self::error::is_missing;
-pub use self::{error::ServerError, listeners::Addresses};
+pub use self::{
+    error::{ServerError, is_missing},
+    listeners::Addresses,
+};
 use self::{
     halt::Halt,
     listeners::{Listener, bind_all, client_acceptors, listen_all, peer_acceptors},
@@ -62,10 +64,7 @@ use crate::{
     metrics::Metrics,
     net::{self, ConnectionReceiver, ConnectionSender},
     node::{caller, context::ServiceContext, mailbox::Mailbox, schedules, watchdog::Watchdog},
-    storage::{
-        self, Storage,
-        restore::{self},
-    },
+    storage::{self, Storage, restore},
     time_slice,
 };
 

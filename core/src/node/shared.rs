@@ -26,7 +26,7 @@ pub(super) struct Shared<M: Machine> {
     pub(super) wake: Arc<dyn Fn() + Send + Sync>,
     pub(super) status: Mutex<Arc<Status>>,
     pub(super) health: AtomicHealth,
-    /// Set only while `status` has such users.
+    /// Set only while the users and the apply version in `status` are fit for calls.
     pub(super) takes_calls: AtomicBool,
     /// The highest apply version of each member in `Status::members`.
     pub(super) apply_versions: Mutex<BTreeMap<NodeId, u32>>,

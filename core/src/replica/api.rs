@@ -39,7 +39,8 @@ pub struct Config {
     pub quota_bytes: u64,
     /// Bytes of events that may be queued per watch stream; see [`watch::Hub`].
     pub watch_queue_bytes: u64,
-    /// Pins this member to the active apply version, or to the lowest that is served, so that the binary can still be rolled back.
+    /// Pins this member to the active apply version, or to the lowest that is served, so that the
+    /// binary can still be rolled back.
     pub hold_upgrade: bool,
     /// The initial or latest persisted [cluster configuration](super::Replica::roster).
     pub roster: Arc<Roster>,

@@ -148,16 +148,8 @@ impl<M: Machine> Base<M> {
         self.output.answers.push((number, Ok(self.response(body))));
     }
 
-    /// See [`Answer::has_news`].
-    pub(super) fn respond_renewed(
-        &mut self,
-        number: RequestNumber,
-        ttl_ms: u64,
-        has_recent_event: bool,
-    ) {
-        let mut response = self.response(AnswerBody::Renewed { ttl_ms });
-        response.has_waited = has_recent_event;
-        self.output.answers.push((number, Ok(response)));
+    pub(super) fn respond_renewed(&mut self, number: RequestNumber, ttl_ms: u64, has_news: bool) {
+        self.respond(number, AnswerBody::Renewed { ttl_ms, has_news });
     }
 
     fn response(&self, body: AnswerBody<M>) -> Answer<M> {

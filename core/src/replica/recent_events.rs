@@ -7,7 +7,7 @@
 //!
 //! For example, a session with a TTL of 10 s is granted a slot at 12:00:00, and the event is lost.
 //! Until 12:00:10, the leader sets a flag in its response to each renewal of that session. The
-//! member that serves the client sees the flag ([`Answer::has_news`](super::Answer::has_news)), and
+//! member that serves the client sees the flag (`has_news` in `AnswerBody::Renewed`), and
 //! adds the session's current grants and claims to the response if the client has asked for that.
 //! One TTL is long enough, because a client that gets no renewal through in that time gives up its
 //! session.

@@ -1,9 +1,9 @@
 //! Chooses the generation of rules by which an entry is applied.
 //!
-//! A member that replays an old log must reject exactly what its
-//! release rejected. The apply version in force does not say which rules those are: a leader may
-//! stamp an entry under version 7 that is applied just after the switch to 8. So the entry's stamp
-//! decides, once for all of its commands, and every question about space goes through [`Rules`].
+//! A member that replays an old log must reject exactly what the release that wrote it rejected.
+//! The apply version in force does not say which rules those are: a leader may stamp an entry
+//! under version 7 that is applied just after the switch to 8. So the entry's stamp decides, once
+//! for all of its commands, and every question about space goes through [`Rules`].
 
 use super::{Consumer, Footprint, Shares, Space, Tier};
 use crate::{keyspace::Writes, limits, machine::View, system::Generation};

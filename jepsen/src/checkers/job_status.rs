@@ -317,10 +317,9 @@ impl JobStatus {
 
     fn compare_job(&self, number: u64, shown: &Shown) -> Verdict {
         let job = &self.jobs[&number];
-        let expected = Some(job.progress.as_str());
         let found = shown.progress.as_deref();
-        if found != expected {
-            let (found, expected) = (found.map(str::trim_end), expected.map(str::trim_end));
+        if found != Some(&job.progress) {
+            let (found, expected) = (found.map(str::trim_end), job.progress.trim_end());
             let what = format!("job {number} has the progress {found:?}, not {expected:?}");
             return broken(PROGRESS, what);
         }

@@ -232,7 +232,7 @@ impl Checks {
                 self.acknowledged.opened(session.0);
                 self.early_expiry.renewed(session.0, first_sent, *ttl_ms)
             }
-            (CallInfo::Renew { session }, AnswerBody::Renewed { ttl_ms }) => {
+            (CallInfo::Renew { session }, AnswerBody::Renewed { ttl_ms, .. }) => {
                 self.early_expiry.renewed(session, sent, *ttl_ms)
             }
             (CallInfo::Close { session }, AnswerBody::Done) => {

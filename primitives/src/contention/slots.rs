@@ -38,8 +38,7 @@ use conclave_core::{
 use conclave_proto::internal::{Campaign, SlotMember, SlotsJoin, SlotsLeave};
 use prost::Message as _;
 
-pub use self::listing::Blocked;
-pub use self::listing::{Member, Page, Query, Summary};
+pub use self::listing::{Blocked, Member, Page, Query, Summary};
 use self::{index::Pool, steps::Step};
 use super::{
     Contenders, Rejection, Reply,

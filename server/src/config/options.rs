@@ -8,12 +8,7 @@ mod validate;
 
 use std::{collections::BTreeSet, path::PathBuf, thread, time::Duration};
 
-use conclave_core::{
-    allowance::Allowance,
-    cluster_formation::Listed,
-    limits::{self},
-    replica::Retention,
-};
+use conclave_core::{allowance::Allowance, cluster_formation::Listed, limits, replica::Retention};
 use conclave_tls::Protocol;
 
 pub use conclave_core::limits::VOTERS_MAX;

@@ -21,9 +21,8 @@
 //!
 //! Only a voter's word makes a leader [`Leader::Reported`]. A learner does not notice that its
 //! leader has gone silent, so its leader is only [`Leader::Presumed`]. That is enough for a starting
-//! server to join its cluster,
-//! or to wait because of it. A running sole voter stops if it finds another cluster on its list,
-//! and that drastic step needs a reported leader.
+//! server to join its cluster, or to wait because of it. A running sole voter stops if it finds
+//! another cluster on its list, and that drastic step needs a reported leader.
 //!
 //! The rules themselves are in [`conclave_core::cluster_formation`].
 

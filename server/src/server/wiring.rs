@@ -69,7 +69,7 @@ pub(crate) fn open_node(
         log_bytes_max: settings.log_retention_bytes,
     };
     let on_disk = (storage.evicted, storage.log_reader);
-    let opened = node::open_bounded(config, settings.allowance(), on_disk, stores, outlets);
+    let opened = node::open(config, settings.allowance(), on_disk, stores, outlets);
     let (handle, mut node) = opened.map_err(ServerError::Thread)?;
     if settings.scales_snapshot_count {
         node.scale_checkpoint_interval();

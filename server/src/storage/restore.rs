@@ -88,7 +88,8 @@ pub struct Numbering {
 }
 
 impl Numbering {
-    /// Whether a restore cannot keep this apply version, so that its old release cannot run the new cluster.
+    /// Whether a restore cannot keep this apply version, so that its old release cannot run the
+    /// new cluster.
     pub fn upgrades(self, version: u32) -> bool {
         version != 0 && self.continuation().apply_version(version) != version
     }

@@ -2,7 +2,7 @@
 
 use crate::common::{
     failure::{Failure, USAGE},
-    output::{self},
+    output,
 };
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{self, IsTerminal as _};

@@ -91,7 +91,9 @@ impl Member {
             checkpoint_every: Index::MAX,
             log_bytes_max: limits::LOG_BYTES_MAX,
         };
-        let (handle, node) = node::open(config, stores, outlets);
+        let allowance = Allowance::default().with_log_cache(u64::MAX);
+        let on_disk = (Evicted::default(), disk.reader());
+        let (handle, node) = node::open(config, allowance, on_disk, stores, outlets).unwrap();
         Self {
             handle,
             node,

@@ -343,7 +343,7 @@ fn renewals_of_one_iteration_share_a_response_message() {
     for number in numbers {
         assert_eq!(
             cluster.outcome(follower, number),
-            "Ok(Renewed { ttl_ms: 60000 })"
+            "Ok(Renewed { ttl_ms: 60000, has_news: false })"
         );
     }
     let (count, _) = cluster.traffic[&(leader, follower)];

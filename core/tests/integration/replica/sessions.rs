@@ -13,7 +13,7 @@ fn a_session_can_be_renewed_on_any_member_and_expires_without_renewals() {
         cluster.settle();
         assert_eq!(
             cluster.outcome(node, number),
-            "Ok(Renewed { ttl_ms: 1000 })"
+            "Ok(Renewed { ttl_ms: 1000, has_news: false })"
         );
     }
     cluster.run_ms(1_200);
@@ -161,7 +161,7 @@ fn a_session_renewed_during_a_stall_of_the_leader_does_not_expire() {
         cluster.run_ms(30);
         let number = cluster.renew(one, session);
         cluster.settle();
-        let renewed = format!("Ok(Renewed {{ ttl_ms: {ttl_ms} }})");
+        let renewed = format!("Ok(Renewed {{ ttl_ms: {ttl_ms}, has_news: false }})");
         assert_eq!(cluster.outcome(one, number), renewed, "{stall_ms}");
         cluster.run_ms(ttl_ms + 100);
         let state = cluster.nodes[&one].replica.state();

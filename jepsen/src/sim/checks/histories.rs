@@ -148,7 +148,7 @@ impl Checks {
         body: &AnswerBody<Coordinator>,
     ) {
         let reported = match *body {
-            AnswerBody::Renewed { ttl_ms } => Reported::Renewed { ttl_ms },
+            AnswerBody::Renewed { ttl_ms, .. } => Reported::Renewed { ttl_ms },
             AnswerBody::TimeLeft { ttl_ms, left_ms } => Reported::Left { ttl_ms, left_ms },
             AnswerBody::Operation(Ok(_)) => Reported::Bound,
             AnswerBody::Operation(Err(_)) => Reported::Over,

@@ -191,8 +191,7 @@ fn merged(new: Queue, old: Queue) -> Queue {
             halt_on_dead: new.halt_on_dead.or(old.halt_on_dead),
             group_concurrency: new.group_concurrency.or(old.group_concurrency),
             fair: new.fair.or(old.fair),
-            // `unordered` is stored only if it is on. Turning it off is allowed during an upgrade, when
-            // old members would not store that.
+            // `unordered` is stored only if it is on.
             unordered: new.unordered.or(old.unordered).filter(|is_on| *is_on),
         }
     };

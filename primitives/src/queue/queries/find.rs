@@ -27,7 +27,7 @@ const STEP_BYTES_MAX: usize = 1 << 20;
 /// Scanning this much takes about as long as looking up a key.
 const BYTES_PER_LOOKUP: usize = 64;
 
-/// What to search for. All conditions must hold. Start from [`Search::default`] and set fields.
+/// What to search for. All conditions must hold.
 #[derive(Clone, Debug, Default)]
 pub struct Search {
     /// The queue's name.

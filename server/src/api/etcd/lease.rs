@@ -305,7 +305,7 @@ async fn renew(
 ) -> Result<LeaseKeepAliveResponse, Error> {
     let ttl = match etcd.renew(Attachment::present(SessionId(id))).await {
         Ok(response) => match response.body {
-            AnswerBody::Renewed { ttl_ms } => granted_s(ttl_ms),
+            AnswerBody::Renewed { ttl_ms, .. } => granted_s(ttl_ms),
             _ => return Err(UNEXPECTED_RESPONSE),
         },
         Err(Error::Api(ApiError::SessionEnded(_))) => 0,

@@ -7,10 +7,7 @@
 //! So an acquire or a campaign that gives up looks for such a key, and adds it to its error. A call
 //! that waits for ever gets no error, and its client asks with `Lock.Check` instead.
 
-use conclave_primitives::{
-    contention::{self},
-    coordinator::Rejection,
-};
+use conclave_primitives::{contention, coordinator::Rejection};
 
 use crate::node::{context::ServiceContext, replicated::inspect_local, status::ApiError};
 

@@ -18,7 +18,7 @@ use conclave_core::{
 };
 use conclave_primitives::{contention, coordinator, queue, see_grants};
 use conclave_proto::v1::{self, session_event};
-use tokio::sync::mpsc::{self};
+use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 use crate::{

@@ -63,12 +63,12 @@ pub(crate) async fn renew(
         number: request.attachment,
     };
     let response = context.renew(of).await?;
-    let AnswerBody::Renewed { ttl_ms } = response.body else {
+    let AnswerBody::Renewed { ttl_ms, has_news } = response.body else {
         return Err(ApiError::Internal("renewal"));
     };
     let mut header = context.header(response.revision, response.term);
     let mut attached = None;
-    if response.has_news() && WANTS_EVENTS.try_with(|it| *it).unwrap_or(false) {
+    if has_news && WANTS_EVENTS.try_with(|it| *it).unwrap_or(false) {
         // If reading the grants fails, so must the renewal: the client would go on trusting a lost
         // grant.
         let (at, details) = Box::pin(detailed(context, Query::GrantsOf(of.session))).await?;

@@ -183,7 +183,8 @@ impl Instance {
         // A waiter reads in place of the response to its campaign.
         let is_waiter = self.is_candidate() && self.process.grants.is_empty();
         let must_resign = self.fails(context.now_us) && !self.process.grants.is_empty();
-        if response.has_news() || is_waiter || must_resign {
+        let has_news = matches!(response.body, AnswerBody::Renewed { has_news: true, .. });
+        if has_news || is_waiter || must_resign {
             return Step::Read(sent_us);
         }
         context.did(Operation::RenewedWithoutNews);
