@@ -287,7 +287,7 @@ impl Server {
             // The connection or a proxy has failed, and the call was not sent.
             Err(status)
                 if std::error::Error::source(&status).is_some()
-                    || status.code() == tonic::Code::Unavailable && status.details().is_empty() =>
+                    || status.code() == Code::Unavailable && status.details().is_empty() =>
             {
                 let mut status = Status::unavailable(describe(&status));
                 AuthFailure::Unreached.mark(&mut status);

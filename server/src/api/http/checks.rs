@@ -12,7 +12,7 @@ use axum::{
 use conclave_core::replica::Role;
 
 use super::is_ready;
-use crate::node::{context::ServiceContext, status::ApiError};
+use crate::node::context::ServiceContext;
 
 #[derive(Clone, Copy, Debug)]
 enum Check {
