@@ -62,7 +62,7 @@ test("the host of a request leaves out a default port, in both protocols", async
   let issued = 0;
   const respond = (host: string, response: { end(body: string): void }): void => {
     hosts.add(host);
-    response.end(`{"first": "${++issued}"}`);
+    response.end(`{"header": {}, "first": "${++issued}"}`);
   };
   const servers = [
     http.createServer(({ headers }, response) => respond(`1 ${headers.host}`, response)),
