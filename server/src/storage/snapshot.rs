@@ -119,15 +119,11 @@ pub struct Contents {
 impl Snapshot {
     /// Opens a file and reads it once to compute its hash.
     pub fn open(path: &Path) -> io::Result<Self> {
-        Self::open_with_progress(path, Arc::default())
+        Store::Disk.snapshot(path, Arc::default())
     }
 
-    /// Like [`Self::open`]. This call and later reads of the records add to `read_bytes`.
-    pub(crate) fn open_with_progress(path: &Path, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
-        Store::Disk.snapshot(path, read_bytes)
-    }
-
-    /// Like [`Self::open_with_progress`], for a regular file that is open.
+    /// Like [`Self::open`], for a regular file that is open. This call and later reads of the records
+    /// add to `read_bytes`.
     pub fn of_file(file: File, read_bytes: Arc<AtomicU64>) -> io::Result<Self> {
         Self::of_medium(Box::new(file), read_bytes)
     }

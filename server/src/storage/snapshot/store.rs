@@ -51,7 +51,7 @@ impl Store {
         Ok(entries)
     }
 
-    /// Like [`Snapshot::open_with_progress`]. It makes no local copy of an object.
+    /// Like [`Snapshot::of_file`], for a file of this store. It makes no local copy of an object.
     pub fn snapshot(&self, path: &Path, read_bytes: Arc<AtomicU64>) -> io::Result<Snapshot> {
         Snapshot::of_medium(self.open(path)?, read_bytes)
     }
