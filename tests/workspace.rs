@@ -78,7 +78,7 @@ const LAYERS: [(&str, &str); 7] = [
     (
         "server/src",
         "fuzzing > server > api > node > peers > net > storage > auth > metrics > config \
-         > budget duration etcd_format methods random throttle time_slice wall_clock worker",
+         > budget duration etcd_format methods random releases throttle time_slice wall_clock worker",
     ),
     (
         "postgres/src",

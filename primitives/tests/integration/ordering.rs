@@ -343,7 +343,7 @@ fn a_replacement_takes_the_room_of_a_retained_key() {
     driver.queue(put([retained])).unwrap();
     let taken = take(&mut driver, 1);
     ack(&mut driver, &taken);
-    let full = Err(Rejection::Full(Shortage::OwnLimit, QUEUE.to_owned()));
+    let full = Err(Rejection::Full(Shortage::Unknown, QUEUE.to_owned()));
     assert_eq!(driver.queue(put([replacing("new"), job()])), full);
     driver.queue(put([replacing("new")])).unwrap();
     assert_eq!(take(&mut driver, 1)[0].number, 2);

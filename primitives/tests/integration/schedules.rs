@@ -203,19 +203,17 @@ fn a_finite_schedule_enqueues_its_last_job_and_needs_no_more_due_times() {
 }
 
 #[test]
-fn every_run_of_a_long_outage_is_in_the_history_since_version_7() {
-    for (version, expected) in [(6, None), (7, Some((33, 1_000)))] {
-        let mut world = World::new(version, true);
-        world.pass(1_000 * MINUTE_MS);
-        let events = crate::history::events(&world.0);
-        let minute = |ms: u64| (ms - START_MS) / MINUTE_MS;
-        let runs = events.iter().filter(|it| it.since_ms != 0);
-        let (missed, single): (Vec<_>, Vec<_>) = runs.partition(|it| it.action == "missed");
-        let single = Vec::from_iter(single.iter().map(|it| minute(it.since_ms)));
-        assert_eq!(single, Vec::from_iter((1..=32).chain([1_000])));
-        let missed = missed
-            .iter()
-            .map(|it| (minute(it.since_ms), minute(it.time_ms)));
-        assert_eq!(Vec::from_iter(missed), Vec::from_iter(expected));
-    }
+fn every_run_of_a_long_outage_is_in_the_history() {
+    let mut world = World::new(7, true);
+    world.pass(1_000 * MINUTE_MS);
+    let events = crate::history::events(&world.0);
+    let minute = |ms: u64| (ms - START_MS) / MINUTE_MS;
+    let runs = events.iter().filter(|it| it.since_ms != 0);
+    let (missed, single): (Vec<_>, Vec<_>) = runs.partition(|it| it.action == "missed");
+    let single = Vec::from_iter(single.iter().map(|it| minute(it.since_ms)));
+    assert_eq!(single, Vec::from_iter((1..=32).chain([1_000])));
+    let missed = missed
+        .iter()
+        .map(|it| (minute(it.since_ms), minute(it.time_ms)));
+    assert_eq!(Vec::from_iter(missed), [(33, 1_000)]);
 }

@@ -190,6 +190,7 @@ async fn a_known_member_with_an_emptied_data_directory_is_rejected() {
 
 #[tokio::test]
 async fn a_peer_with_a_wrong_greeting_is_rejected_with_the_reason() {
+    const TOO_OLD: &str = "runs a release before 0.1.7";
     let directory = Scratch::new("server");
     let options = three(&directory);
     let nodes = Node::start_all(&options);
@@ -223,9 +224,16 @@ async fn a_peer_with_a_wrong_greeting_is_rejected_with_the_reason() {
             }),
             "version 9",
         ),
+        (Some(good), TOO_OLD),
     ] {
+        let version = if expected == TOO_OLD {
+            "0.1.6"
+        } else {
+            "0.1.7"
+        };
         let greeting = PeerFrame {
             greeting,
+            version: version.to_owned(),
             ..PeerFrame::default()
         };
         let greeting = greeting.encode_to_vec();

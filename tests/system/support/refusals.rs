@@ -23,8 +23,17 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
+/// Whether opening a directory may write this file, which holds no data: fjall's list of a
+/// checkpoint's tables, or the list of members if there is none yet.
+fn is_written_by_opening(path: &Path, existed: bool) -> bool {
+    let name = path.file_name().unwrap().to_str().unwrap();
+    let is_of_fjall = path.ancestors().nth(2).unwrap().ends_with("keyspaces");
+    is_of_fjall && (name == "current" || name.starts_with('v'))
+        || name == "members.json" && !existed
+}
+
 /// Starts a stopped server, and asserts that it fails with a message that has all of `texts`, and
-/// changes no file.
+/// changes none of its data.
 pub async fn assert_start_is_refused(
     cluster: &mut Cluster,
     node: usize,
@@ -43,6 +52,7 @@ pub async fn assert_start_is_refused(
 
     let after = contents(&cluster.data_dir(node));
     let paths = before.keys().chain(after.keys());
+    let paths = paths.filter(|it| !is_written_by_opening(it, before.contains_key(*it)));
     let changed = BTreeSet::from_iter(paths.filter(|it| before.get(*it) != after.get(*it)));
     assert!(changed.is_empty(), "{changed:#?}");
 }
