@@ -2,7 +2,7 @@
 //!
 //! It is checkpointed and part of the digest, so all members have the same events. It takes no
 //! revisions and does not count towards the quota: each [`Category`] has a fixed size instead.
-//! Nothing is recorded before apply version [`HISTORY_SINCE`](crate::apply_version::HISTORY_SINCE).
+//! Nothing is recorded before apply version 6.
 
 mod category;
 mod recorder;

@@ -155,7 +155,7 @@ pub const TXN_DEPTH_MAX: usize = 40;
 /// Keys that one read visits per iteration: a fraction of a millisecond.
 pub const READ_STEPS_MAX: usize = 4_096;
 /// Keys that all reads visit per iteration: a few milliseconds. The last read may exceed this,
-/// since each range gets at least [`READ_STEPS_MIN`]. Further reads wait for the next iteration.
+/// since each range gets at least `READ_STEPS_MIN`. Further reads wait for the next iteration.
 pub const READ_STEPS_PER_TURN_MAX: usize = 65_536;
 /// Keys that a range may always visit; see [`READ_STEPS_PER_TURN_MAX`].
 pub(crate) const READ_STEPS_MIN: usize = 64;
@@ -255,7 +255,7 @@ pub(crate) const APPEND_BYTES_MAX: u64 = 1 << 20;
 /// Appends are split to this size, but entries are not.
 pub const FRAME_BYTES: u64 = ENTRY_BYTES_MAX as u64;
 /// Appends in flight to one follower: enough to keep sending during a round trip. Each is a copy in
-/// memory, so fewer are allowed if it lacks more than [`BACKLOG_BYTES_MAX`].
+/// memory, so fewer are allowed if it lacks more than `BACKLOG_BYTES_MAX`.
 pub const APPENDS_INFLIGHT_MAX: usize = 32;
 /// Bytes of entries that a follower may lack before fewer appends are in flight to it. It bounds
 /// the copies queued for a slow follower, and fits six commands of `COMMAND_BYTES_MAX`.

@@ -253,7 +253,7 @@ impl Hub {
         }
     }
 
-    /// Limits the memory of all streams' unread events, beyond [`limits::WATCH_OWN_BYTES`] each.
+    /// Limits the memory of all streams' unread events, beyond `limits::WATCH_OWN_BYTES` each.
     /// Keys and values count only once their revision is compacted, since the keyspace shares them
     /// until then. That, or the last revision, may exceed the limit. Readers must report what they
     /// have consumed by the time that it reaches [`limits::WATCH_CONSUMED_BYTES_MAX`].

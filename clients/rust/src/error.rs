@@ -6,12 +6,15 @@ use tokio::task::JoinError;
 use tonic::{Code, Status, metadata::MetadataValue};
 use tonic_types::StatusExt as _;
 
-use crate::{session_state::LossReason, throttle, transport::version};
+use crate::{session_state::LossReason, throttle};
 
 /// The domain of the error details that Conclave servers send.
 pub(crate) const ERROR_DOMAIN: &str = "conclave.dev";
 /// The reason for a call that the servers are too old for.
 const UPGRADE_UNFINISHED: &str = "UPGRADE_UNFINISHED";
+/// The message for a server before the oldest that the client supports.
+pub(crate) const TOO_OLD: &str =
+    "the server is too old for this client, which needs 0.1.7 or later; upgrade the servers";
 /// How the message begins if a proxy rejects a request for its size.
 pub(crate) const TOO_LARGE: &str = "the request is too large";
 /// Follows the address of a server that knows nothing of a call's service.
@@ -270,7 +273,7 @@ impl Error {
 
     /// Whether the server is too old for this client.
     pub(crate) fn is_old_server(&self) -> bool {
-        matches!(self, Error::Server { message, .. } if message.ends_with(version::TOO_OLD))
+        matches!(self, Error::Server { message, .. } if message.ends_with(TOO_OLD))
     }
 
     /// Whether the cluster has no space for the call.
@@ -283,6 +286,14 @@ impl Error {
         let reason = UPGRADE_UNFINISHED.to_owned();
         Error::Server { reason, message }
     }
+}
+
+/// Whether a server has shown an old version, or does not know a method of the native API.
+fn is_too_old(status: &Status) -> bool {
+    let text = status.message();
+    text == TOO_OLD
+        || text == "request: there is none that this server knows"
+        || text.starts_with("unknown method ") && text.contains(" for service conclave.v1.")
 }
 
 /// How one attempt failed.
@@ -350,8 +361,8 @@ impl Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
-        if version::is_too_old(&status) {
-            return Failure::Rejected(Error::old_server(version::TOO_OLD.to_owned()));
+        if is_too_old(&status) {
+            return Failure::Rejected(Error::old_server(TOO_OLD.to_owned()));
         }
         if let Some(failure @ (AuthFailure::Again | AuthFailure::Unreached)) =
             AuthFailure::of(&status)

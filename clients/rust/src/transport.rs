@@ -52,7 +52,7 @@ use self::{
 };
 use crate::{
     clock,
-    error::{Error, Failure},
+    error::{Error, Failure, TOO_OLD},
     session_state::Micros,
 };
 
@@ -677,7 +677,7 @@ impl Transport {
         let now = clock::now();
         self.change(|servers| {
             let address = servers.routes.addresses().nth(index).unwrap_or_default();
-            let message = format!("{address}: {}", version::TOO_OLD);
+            let message = format!("{address}: {TOO_OLD}");
             servers.failure = Some((now, message.clone()));
             servers.old_server = Some(message.clone());
             let moved = servers.routes.avoid(index, now);

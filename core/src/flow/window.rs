@@ -67,7 +67,7 @@ struct Pending {
 }
 
 impl<T> Window<T> {
-    /// A small window, which can grow to [`Allowance::pending_bytes`].
+    /// A small window, which can grow to `Allowance::pending_bytes`.
     pub fn new(allowance: Allowance) -> Self {
         Self {
             allowance,

@@ -37,7 +37,7 @@ use tonic::{
 };
 
 use crate::{
-    error::{AUTH_FAILURE_HEADER, AuthFailure, describe},
+    error::{AUTH_FAILURE_HEADER, AuthFailure, TOO_OLD, describe},
     transport::{
         contact::Contact,
         proxy,
@@ -283,7 +283,7 @@ impl Server {
         *request.metadata_mut() = MetadataMap::from_headers(headers.collect());
         match ClusterClient::new(self.anonymous()).status(request).await {
             Ok(status) if version::is_supported(&status.get_ref().version) => Ok(()),
-            Ok(_) => Err(Status::unimplemented(version::TOO_OLD)),
+            Ok(_) => Err(Status::unimplemented(TOO_OLD)),
             // The connection or a proxy has failed, and the call was not sent.
             Err(status)
                 if std::error::Error::source(&status).is_some()

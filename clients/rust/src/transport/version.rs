@@ -36,20 +36,10 @@ use tonic::{Status, body::Body, codegen::Body as HttpBody};
 /// The apply version of the oldest server that the client supports.
 const SUFFIX: &str = "@10";
 const OLDEST: [u32; 3] = [0, 1, 7];
-pub(crate) const TOO_OLD: &str =
-    "the server is too old for this client, which needs 0.1.7 or later; upgrade the servers";
 
 pub(crate) fn is_supported(version: &str) -> bool {
     let numbers = version.split(['.', '-', '+']).take(OLDEST.len());
     numbers.map_while(|it| it.parse::<u32>().ok()).ge(OLDEST)
-}
-
-/// Whether a server has shown an old version, or does not know a method of the native API.
-pub(crate) fn is_too_old(status: &Status) -> bool {
-    let text = status.message();
-    text == TOO_OLD
-        || text == "request: there is none that this server knows"
-        || text.starts_with("unknown method ") && text.contains(" for service conclave.v1.")
 }
 
 /// Whether the gRPC call with this path may be sent only on a proven connection.
