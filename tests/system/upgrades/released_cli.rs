@@ -132,4 +132,5 @@ async fn a_current_worker_gives_its_job_back_to_a_cluster_whose_upgrade_is_unfin
     let show = format!("queue show {} -o json", job.trim());
     let shown = run_old(&cluster, &show).await.json();
     assert_eq!(shown["status"], "ready", "{shown}");
+    assert_eq!(shown["attempts"], 0, "{shown}");
 }

@@ -18,7 +18,7 @@ from ._wire import Json
 from .errors import Error, LockLost, PermissionDenied, SessionLost
 
 # A worker outlasts these, but a join would be refused until someone steps in.
-_FINAL = {"TOO_MANY_LOCKS", "UPGRADE_UNFINISHED"}
+_FINAL = {"TOO_MANY_LOCKS"}
 # How long a new grant waits for the earlier call for its index.
 EARLIER_CALL_GRACE = 1.0
 

@@ -141,7 +141,8 @@ impl Take {
         let is_upgraded = taken.jobs.iter().all(|job| job.progress.is_some());
         let claims = pending.claims(taken);
         if !is_upgraded {
-            // Such a cluster would reject reports. Dropping the claims releases their jobs.
+            // Such a cluster would reject reports that have progress.
+            release(claims, session).await?;
             return Err(Error::old_server(UNFINISHED_UPGRADE.to_owned()));
         }
         let last = claims.last().ok_or(Error::WaitTimedOut)?;
@@ -230,15 +231,17 @@ async fn withdraw(take: &PendingTake) -> Result<(), Error> {
     retry(core, || idempotent::withdraw(core, take.request)).await?;
     let again = || despite_rejected_login(take.attempt(Some(Duration::ZERO), Some(Duration::ZERO)));
     match retry_until_response(core, take.request, again).await {
-        Ok(taken) => {
-            let claims = take.claims(taken);
-            let finish = Finish {
-                releases: claims.into_iter().map(Claim::end).collect(),
-                ..Finish::default()
-            };
-            finish.send(&take.session).await.map(drop)
-        }
+        Ok(taken) => release(take.claims(taken), &take.session).await,
         Err(Error::Cancelled) => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// Gives jobs back without counting an attempt.
+async fn release(claims: Vec<Claim>, session: &Session) -> Result<(), Error> {
+    let finish = Finish {
+        releases: claims.into_iter().map(Claim::end).collect(),
+        ..Finish::default()
+    };
+    finish.send(session).await.map(drop)
 }
