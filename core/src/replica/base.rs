@@ -104,6 +104,11 @@ impl<M: Machine> Base<M> {
         self.apply_version() < APPLY_VERSION_SERVED_MIN
     }
 
+    /// Whether this member holds the upgrade of a cluster that has such a version. A new one has none.
+    pub(super) fn holds_old_version(&self) -> bool {
+        self.config.hold_upgrade && self.awaits_version() && self.apply_version() > 0
+    }
+
     pub(super) fn leader_and_term(&self) -> Option<(NodeId, Term)> {
         let leader = self.consensus.leader()?;
         Some((leader, self.consensus.term()))

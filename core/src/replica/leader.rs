@@ -229,8 +229,10 @@ impl Leadership {
             ]
         });
         let proposals = proposals.into_iter().flatten().flatten();
-        let must_raise =
-            base.awaits_version() && self.is_current(base) && self.version_entry <= applied;
+        let must_raise = base.awaits_version()
+            && !base.holds_old_version()
+            && self.is_current(base)
+            && self.version_entry <= applied;
         let raise_us = must_raise.then_some(now_us + TIMER_RETRY_US);
         proposals.chain(raise_us).chain(self.commits.due_us()).min()
     }
@@ -251,7 +253,7 @@ impl<M: Machine> Leader<'_, M> {
         }
         self.confirm_timestamps(arrived.timestamps);
         if !self.may_propose() {
-            self.leave_old_version();
+            self.raise_or_resign();
             return self.hold(commands);
         }
         let mut commands = self.batched(commands);

@@ -98,8 +98,8 @@ pub(crate) enum ApiError {
     CatchingUp,
     /// Likewise, because its data has an apply version that is not served.
     #[error(
-        "this member has the data of an earlier release, and waits for a leader that switches to \
-         apply version {APPLY_VERSION_SERVED_MIN}; start a majority on this release"
+        "this member has the data of an earlier release, and serves only once the cluster has switched \
+         to apply version {APPLY_VERSION_SERVED_MIN}; start the other members, and finish their upgrade"
     )]
     AwaitsVersion,
     /// The client read a stream too slowly and its queue overflowed.

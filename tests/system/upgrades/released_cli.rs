@@ -111,16 +111,22 @@ async fn both_clis_work_at_each_step_of_an_upgrade_with_tls_and_users() {
     }
 }
 
-/// Such a cluster rejects a report that has progress, so the job of a failed attempt would stay claimed.
-#[tokio::test]
-#[ignore = ".ci/run upgrades"]
-async fn a_current_worker_gives_its_job_back_to_a_cluster_whose_upgrade_is_unfinished() {
+/// One server of the last release, at the apply version before that release's own.
+async fn with_unfinished_upgrade() -> Cluster {
     let mut cluster = Cluster::start("held-release", 0);
     cluster.extend();
     cluster.install(0, &released(LAST_RELEASE));
     let members = format!("--members={}", cluster.initial_cluster());
     cluster.spawn_with(0, &[&members, "--hold-upgrade"]);
     ready(cluster.ports(0).0).await;
+    cluster
+}
+
+/// Such a cluster rejects a report that has progress, so the job of a failed attempt would stay claimed.
+#[tokio::test]
+#[ignore = ".ci/run upgrades"]
+async fn a_current_worker_gives_its_job_back_to_a_cluster_whose_upgrade_is_unfinished() {
+    let cluster = with_unfinished_upgrade().await;
     let job = ok_old(&cluster, "queue put q x").await;
 
     let worked = run(&cluster, "queue work q --drain -- echo ran").await;
@@ -133,4 +139,18 @@ async fn a_current_worker_gives_its_job_back_to_a_cluster_whose_upgrade_is_unfin
     let shown = run_old(&cluster, &show).await.json();
     assert_eq!(shown["status"], "ready", "{shown}");
     assert_eq!(shown["attempts"], 0, "{shown}");
+}
+
+#[tokio::test]
+#[ignore = ".ci/run upgrades"]
+async fn a_current_server_does_not_join_a_cluster_whose_upgrade_is_unfinished() {
+    let mut cluster = with_unfinished_upgrade().await;
+    let before = ok_old(&cluster, "member list").await;
+    let join = format!("--join={}", cluster.endpoints()[0]);
+    cluster.extend();
+    cluster.spawn_with(1, &[&join]);
+    assert_ne!(cluster.ended(1).await, 0);
+    let log = cluster.log(1);
+    assert!(log.contains("finish its upgrade first"), "{log}");
+    assert_eq!(ok_old(&cluster, "member list").await, before);
 }

@@ -168,15 +168,17 @@ impl<M: Machine> Leader<'_, M> {
     }
 
     /// Raises an apply version that is not served. A member that holds the upgrade can have joined a
-    /// cluster at such a version, and leaves the lead to those that serve it.
-    pub(super) fn leave_old_version(&mut self) {
-        let is_held = self.base.config.hold_upgrade && self.base.apply_version() > 0;
-        if !is_held {
-            self.raise_apply_version();
-        } else if self.base.awaits_version()
-            && self.own.is_current(self.base)
-            && !self.base.consensus.is_handing_over()
-        {
+    /// cluster at such a version, and leaves the lead to those that serve it. It does not resign at
+    /// once, since two such members would then do nothing but elect each other.
+    pub(super) fn raise_or_resign(&mut self) {
+        if !self.base.holds_old_version() {
+            return self.raise_apply_version();
+        }
+        let is_due = self.base.now.boot_us >= self.own.since_us + self.base.election_us();
+        if is_due && self.own.is_current(self.base) && !self.base.consensus.is_handing_over() {
+            tracing::warn!(
+                "resigning, since this member holds the upgrade, and cannot serve the apply version in force"
+            );
             self.priorities.resign(self.base, Some(self.own));
         }
     }

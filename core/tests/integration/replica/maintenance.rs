@@ -314,6 +314,8 @@ fn a_leader_on_old_data_that_holds_the_upgrade_leaves_the_raise_to_another() {
             "no leader was elected"
         );
         assert_eq!(apply_version_of(&cluster, id), APPLY_VERSION_SERVED_MIN - 1);
+        let term = cluster.nodes[&id].replica.status().term;
+        assert!(term <= 2 + 10_000 / ELECTION_MS, "{term} terms");
     }
     cluster.cut.clear();
     cluster.run_ms(10_000);

@@ -12,7 +12,7 @@ use std::{
 };
 
 use conclave_client::{Client, JobStatus, KeyRange, KeyValue, Put};
-use conclave_harness::{Directory, conclave};
+use conclave_harness::{Directory, conclave, releases::LAST_APPLY_VERSION};
 use conclave_testkit::{
     Child, ELECTION_TIMEOUT_MS, ServerFlags, eventually, in_repository, io_threads,
 };
@@ -22,8 +22,6 @@ use serde_json::Value;
 use super::reserve;
 use crate::support::fixtures::fixtures;
 
-/// The lowest apply version at which clients are served.
-const SERVED_VERSION: u32 = 10;
 const PEER_PORT: &str = ":9380";
 const CLIENT_PORT: &str = ":9379";
 /// A test listens on this port of the first member's address while it uses the members' addresses.
@@ -170,7 +168,7 @@ impl<'a> Survivors<'a> {
         let client = Client::connect([self.endpoint(name)]).unwrap();
         eventually("a member that serves", || async {
             let status = client.status().await.remove(0).status.ok()?;
-            (status.apply_version >= SERVED_VERSION).then_some(())?;
+            (status.apply_version >= LAST_APPLY_VERSION).then_some(())?;
             client.kv().get("ready").await.ok()
         })
         .await;

@@ -30,9 +30,16 @@ use crate::{
 pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Option<u64>, Failure> {
     let own = own_url(options)?.to_string();
     let client = connect(global)?;
-    if let Some(old) = client.status().await.iter().find(|it| it.is_too_old()) {
-        let message = format!("--join: {}", releases::rejection_of(&old.endpoint));
-        return Err(Failure::new(GENERAL, message));
+    for server in client.status().await {
+        let apply_version = server.status.as_ref().map_or(0, |it| it.apply_version);
+        let problem = if server.is_too_old() {
+            releases::rejection_of(&server.endpoint)
+        } else if releases::is_upgrade_unfinished(apply_version) {
+            format!("the cluster still has apply version {apply_version}; finish its upgrade first")
+        } else {
+            continue;
+        };
+        return Err(Failure::new(GENERAL, format!("--join: {problem}")));
     }
     let members = client.members();
     let all = member::all(&members).await?;
