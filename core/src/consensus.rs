@@ -413,6 +413,7 @@ impl Consensus {
     }
 
     /// If leading, transfers leadership to the most up-to-date follower, preferring active ones.
+    /// Ties go around the ring of IDs, so that two members that both resign do not choose each other.
     pub(crate) fn hand_over(&mut self) {
         let me = self.raw.raft.id;
         let best = self
@@ -421,7 +422,7 @@ impl Consensus {
             .prs()
             .iter()
             .filter(|(id, _)| **id != me && self.membership().is_voter(NodeId(**id)))
-            .max_by_key(|(id, progress)| (progress.recent_active, progress.matched, **id))
+            .max_by_key(|(id, it)| (it.recent_active, it.matched, id.wrapping_sub(me)))
             .map(|(id, _)| *id);
         if let Some(best) = best
             && self.role() == Role::Leader

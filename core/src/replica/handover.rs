@@ -41,7 +41,7 @@ impl Handover {
         if let Some(to) = self.stalls.tick(base, leadership, payloads).or(faster) {
             self.priorities.leave_to(base, leads, to);
         }
-        let is_healthy = !is_behind && !self.sync_times.is_slow();
+        let is_healthy = !is_behind && !self.sync_times.is_slow() && !base.holds_old_version();
         self.priorities.tick(base, leadership, is_healthy);
     }
 }

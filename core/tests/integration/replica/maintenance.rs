@@ -304,9 +304,15 @@ fn a_leader_on_old_data_first_raises_the_version_although_a_member_is_absent() {
 
 #[test]
 fn a_leader_on_old_data_that_holds_the_upgrade_leaves_the_raise_to_another() {
-    let holders = [NodeId(1), NodeId(2)];
+    for other in (1..=3).map(NodeId) {
+        holders_leave_the_raise_to(other);
+    }
+}
+
+fn holders_leave_the_raise_to(other: NodeId) {
+    let holders = Vec::from_iter((1..=3).map(NodeId).filter(|id| *id != other));
     let mut cluster = with_old_logs(&holders);
-    cluster.cut.push(NodeId(3));
+    cluster.cut.push(other);
     cluster.run_ms(10_000);
     for id in holders {
         assert!(
@@ -318,9 +324,6 @@ fn a_leader_on_old_data_that_holds_the_upgrade_leaves_the_raise_to_another() {
         assert!(term <= 2 + 10_000 / ELECTION_MS, "{term} terms");
     }
     cluster.cut.clear();
-    cluster.run_ms(10_000);
-    assert_eq!(
-        apply_version_of(&cluster, NodeId(1)),
-        APPLY_VERSION_SERVED_MIN
-    );
+    cluster.run_ms(5 * ELECTION_MS);
+    assert_eq!(apply_version_of(&cluster, other), APPLY_VERSION_SERVED_MIN);
 }
