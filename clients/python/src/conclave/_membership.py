@@ -17,8 +17,6 @@ from ._threads import Callback
 from ._wire import Json
 from .errors import Error, LockLost, PermissionDenied, SessionLost
 
-# A worker outlasts these, but a join would be refused until someone steps in.
-_FINAL = {"TOO_MANY_LOCKS"}
 # How long a new grant waits for the earlier call for its index.
 EARLIER_CALL_GRACE = 1.0
 
@@ -78,7 +76,8 @@ class Member:
             finally:
                 await membership.leave()
         except Error as error:
-            if error.reason in _FINAL or not self.engine.is_transient(error):
+            # A worker outlasts this limit, but a join would be refused until someone steps in.
+            if error.reason == "TOO_MANY_LOCKS" or not self.engine.is_transient(error):
                 raise
             if not self._should_stop() and not self.engine.is_closed:
                 log.warning("not serving %r; joining again: %s", self.request["name"], error)

@@ -142,7 +142,9 @@ impl Take {
         let claims = pending.claims(taken);
         if !is_upgraded {
             // Such a cluster would reject reports that have progress.
-            release(claims, session).await?;
+            if let Err(error) = release(claims, session).await {
+                tracing::warn!(%error, "the jobs stay claimed until the session ends");
+            }
             return Err(Error::old_server(UNFINISHED_UPGRADE.to_owned()));
         }
         let last = claims.last().ok_or(Error::WaitTimedOut)?;
