@@ -4,20 +4,16 @@
 //! the apply version that a leader of this release switches to at once, and would stop at that entry.
 //! So peers compare their releases when they connect, and reject any before `OLDEST_PEER`.
 
-use conclave_core::apply_version::{APPLY_VERSION_FIRST, APPLY_VERSION_SERVED_MIN};
+pub use conclave_core::apply_version::is_outdated;
 
 /// The first release that supports [`APPLY_VERSION_SERVED_MIN`].
+///
+/// [`APPLY_VERSION_SERVED_MIN`]: conclave_core::apply_version::APPLY_VERSION_SERVED_MIN
 pub(crate) const OLDEST_PEER: &str = "0.1.7";
 
 /// Whether a peer that reports this version is rejected. The first releases report none.
 pub(crate) fn is_too_old(version: &str) -> bool {
     numbers(version).lt(numbers(OLDEST_PEER))
-}
-
-/// Whether a cluster at this apply version has yet to finish its upgrade to the oldest release that
-/// may be a peer. A new cluster has the version 0.
-pub fn is_upgrade_unfinished(apply_version: u32) -> bool {
-    (APPLY_VERSION_FIRST..APPLY_VERSION_SERVED_MIN).contains(&apply_version)
 }
 
 fn numbers(version: &str) -> impl Iterator<Item = u32> {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use conclave_core::{
-    apply_version::APPLY_VERSION_LATEST,
+    apply_version::{APPLY_VERSION_LATEST, is_outdated},
     flow::Flow,
     history::AUDIT_TARGET,
     ids::{Attachment, Revision, SessionId, Term},
@@ -50,7 +50,7 @@ use crate::{
         watch_streams::{WatchStream, WatchStreams},
     },
     peers::Peers,
-    random, releases,
+    random,
 };
 
 /// A response from the replica.
@@ -264,8 +264,7 @@ impl ServiceContext {
     /// The error for a call to a member that does not take any yet.
     pub(crate) fn why_no_calls(&self) -> ApiError {
         let status = self.handle.status();
-        let is_old = releases::is_upgrade_unfinished(status.apply_version);
-        if is_old && status.applied >= status.committed {
+        if is_outdated(status.apply_version) && status.applied >= status.committed {
             ApiError::AwaitsVersion
         } else {
             ApiError::CatchingUp

@@ -1,6 +1,6 @@
 //! Tests the last release's CLI with current servers, and during an upgrade with TLS and users.
 
-use std::process::Command;
+use std::{process::Command, time::Duration};
 
 use conclave_harness::{
     Cluster, Directory, Ended, Process, binary,
@@ -9,6 +9,8 @@ use conclave_harness::{
     releases::{LAST_RELEASE, released},
 };
 use conclave_testkit::{eventually, ready};
+use rustix::process::Signal;
+use tokio::time::sleep;
 
 use crate::support::{
     cli::{fails, ok, run},
@@ -148,7 +150,11 @@ async fn a_current_server_does_not_join_a_cluster_whose_upgrade_is_unfinished() 
     let before = ok_old(&cluster, "member list").await;
     let join = format!("--join={}", cluster.endpoints()[0]);
     cluster.extend();
+    // As when the machines boot together, the first calls get no response.
+    cluster.signal(0, Signal::STOP);
     cluster.spawn_with(1, &[&join]);
+    sleep(Duration::from_secs(2)).await;
+    cluster.signal(0, Signal::CONT);
     assert_ne!(cluster.ended(1).await, 0);
     let log = cluster.log(1);
     assert!(log.contains("finish its upgrade first"), "{log}");

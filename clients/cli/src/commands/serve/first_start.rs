@@ -3,6 +3,7 @@
 
 use std::{io, thread};
 
+use conclave_client::ServerStatus;
 use conclave_server::{
     bootstrap::Founders,
     options::{ClusterState, Options, Url},
@@ -30,19 +31,10 @@ use crate::{
 pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Option<u64>, Failure> {
     let own = own_url(options)?.to_string();
     let client = connect(global)?;
-    for server in client.status().await {
-        let apply_version = server.status.as_ref().map_or(0, |it| it.apply_version);
-        let problem = if server.is_too_old() {
-            releases::rejection_of(&server.endpoint)
-        } else if releases::is_upgrade_unfinished(apply_version) {
-            format!("the cluster still has apply version {apply_version}; finish its upgrade first")
-        } else {
-            continue;
-        };
-        return Err(Failure::new(GENERAL, format!("--join: {problem}")));
-    }
     let members = client.members();
     let all = member::all(&members).await?;
+    // Only now, since the list waits for servers that are still starting.
+    check_upgraded(&client.status().await)?;
     let urls = all.iter().flat_map(|member| &member.peer_urls);
     let is_own = |url: &&String| address_of(url) == address_of(&own);
     let (listed, others): (Vec<_>, Vec<_>) = urls.partition(is_own);
@@ -81,6 +73,22 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
     options.initial_advertise_peer_urls = vec![own];
     options.initial_cluster_state = ClusterState::Existing;
     Ok(added)
+}
+
+/// Checks that a new member could serve in the cluster of these servers.
+fn check_upgraded(servers: &[ServerStatus]) -> Result<(), Failure> {
+    let statuses = servers.iter().filter_map(|it| it.status.as_ref().ok());
+    // A member that lags may not have applied the switch yet.
+    let highest = statuses.map(|it| it.apply_version).max();
+    let problem = match (servers.iter().find(|it| it.is_too_old()), highest) {
+        (Some(old), _) => releases::rejection_of(&old.endpoint),
+        (None, None) => "no server has reported its release; see `conclave status`".to_owned(),
+        (None, Some(version)) if releases::is_outdated(version) => {
+            format!("the cluster still has apply version {version}; finish its upgrade first")
+        }
+        (None, Some(_)) => return Ok(()),
+    };
+    Err(Failure::new(GENERAL, format!("--join: {problem}")))
 }
 
 /// Checks the files with which [`join`] calls the cluster.
