@@ -33,8 +33,8 @@ pub const APPLY_VERSION_SERVED_MIN: u32 = 10;
 /// The apply version of the first release.
 pub const APPLY_VERSION_FIRST: u32 = 1;
 
-/// Whether this is the version of a release that is only replayed. A new cluster has the version 0.
-pub fn is_outdated(version: u32) -> bool {
+/// Whether this is a release's apply version at which no client is served. A new cluster has the version 0.
+pub fn is_only_replayed(version: u32) -> bool {
     (APPLY_VERSION_FIRST..APPLY_VERSION_SERVED_MIN).contains(&version)
 }
 

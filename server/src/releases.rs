@@ -4,7 +4,7 @@
 //! the apply version that a leader of this release switches to at once, and would stop at that entry.
 //! So peers compare their releases when they connect, and reject any before `OLDEST_PEER`.
 
-pub use conclave_core::apply_version::is_outdated;
+pub use conclave_core::apply_version::is_only_replayed;
 
 /// The first release that supports [`APPLY_VERSION_SERVED_MIN`].
 ///

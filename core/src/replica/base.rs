@@ -9,7 +9,7 @@ use super::{
     recent_events::RecentEvents,
 };
 use crate::{
-    apply_version::{APPLY_VERSION_SERVED_MIN, is_outdated},
+    apply_version::{APPLY_VERSION_SERVED_MIN, is_only_replayed},
     clock::Clock,
     consensus::{Consensus, ticks_per_heartbeat},
     ids::{LogTime, NodeId, RequestNumber, Term},
@@ -104,9 +104,9 @@ impl<M: Machine> Base<M> {
         self.apply_version() < APPLY_VERSION_SERVED_MIN
     }
 
-    /// Whether this member holds the upgrade of a cluster whose apply version is outdated.
+    /// Whether this member holds the upgrade of a cluster whose apply version is no longer served.
     pub(super) fn holds_old_version(&self) -> bool {
-        self.config.hold_upgrade && is_outdated(self.apply_version())
+        self.config.hold_upgrade && is_only_replayed(self.apply_version())
     }
 
     pub(super) fn leader_and_term(&self) -> Option<(NodeId, Term)> {

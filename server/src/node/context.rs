@@ -11,7 +11,7 @@ use std::{
 };
 
 use conclave_core::{
-    apply_version::{APPLY_VERSION_LATEST, is_outdated},
+    apply_version::{APPLY_VERSION_LATEST, is_only_replayed},
     flow::Flow,
     history::AUDIT_TARGET,
     ids::{Attachment, Revision, SessionId, Term},
@@ -264,7 +264,7 @@ impl ServiceContext {
     /// The error for a call to a member that does not take any yet.
     pub(crate) fn why_no_calls(&self) -> ApiError {
         let status = self.handle.status();
-        if is_outdated(status.apply_version) && status.applied >= status.committed {
+        if is_only_replayed(status.apply_version) && status.applied >= status.committed {
             ApiError::AwaitsVersion
         } else {
             ApiError::CatchingUp

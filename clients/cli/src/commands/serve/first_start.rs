@@ -75,18 +75,18 @@ pub(super) async fn join(options: &mut Options, global: &Global) -> Result<Optio
     Ok(added)
 }
 
-/// Checks that a new member could serve in the cluster of these servers.
+/// Checks that a new member could serve in the cluster of these servers. Silence is no reason to
+/// refuse, since a load balancer may have chosen a member that hangs.
 fn check_upgraded(servers: &[ServerStatus]) -> Result<(), Failure> {
     let statuses = servers.iter().filter_map(|it| it.status.as_ref().ok());
     // A member that lags may not have applied the switch yet.
     let highest = statuses.map(|it| it.apply_version).max();
     let problem = match (servers.iter().find(|it| it.is_too_old()), highest) {
         (Some(old), _) => releases::rejection_of(&old.endpoint),
-        (None, None) => "no server has reported its release; see `conclave status`".to_owned(),
-        (None, Some(version)) if releases::is_outdated(version) => {
+        (None, Some(version)) if releases::is_only_replayed(version) => {
             format!("the cluster still has apply version {version}; finish its upgrade first")
         }
-        (None, Some(_)) => return Ok(()),
+        (None, _) => return Ok(()),
     };
     Err(Failure::new(GENERAL, format!("--join: {problem}")))
 }
@@ -207,5 +207,37 @@ impl Signals {
             _ = self.0.recv() => {}
             _ = self.1.recv() => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use conclave_client::{Error, StatusResponse};
+
+    use super::*;
+
+    fn server(version: &str, apply_version: u32) -> ServerStatus {
+        let status = StatusResponse {
+            version: version.to_owned(),
+            apply_version,
+            ..StatusResponse::default()
+        };
+        ServerStatus {
+            endpoint: "a:2379".to_owned(),
+            status: Ok(status),
+        }
+    }
+
+    #[test]
+    fn a_join_is_refused_only_by_an_old_release_or_an_unfinished_upgrade() {
+        assert!(check_upgraded(&[server("0.1.7", 9)]).is_err());
+        assert!(check_upgraded(&[server("0.1.7", 10), server("0.1.6", 9)]).is_err());
+        assert!(check_upgraded(&[server("0.1.7", 9), server("0.1.7", 10)]).is_ok());
+        let message = "no response".to_owned();
+        let silent = ServerStatus {
+            status: Err(Error::Unreachable { message }),
+            ..server("", 0)
+        };
+        assert!(check_upgraded(&[silent]).is_ok());
     }
 }
