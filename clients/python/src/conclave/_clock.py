@@ -5,10 +5,14 @@ import functools
 import sys
 import time
 
+# From linux/time.h. A Python that was built for an old C library, as some of conda's were, lacks
+# the name.
+_CLOCK_BOOTTIME = 7
+
 # Monotonic seconds that include a suspend, where such a clock exists. freezegun would find and
 # replace a plain alias.
 if sys.platform == "linux":
-    now = functools.partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+    now = functools.partial(time.clock_gettime, _CLOCK_BOOTTIME)
 elif sys.platform == "darwin":
     now = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 else:
