@@ -84,9 +84,13 @@ async fn a_guarded_counter_does_not_change_after_its_lock_is_lost() {
 async fn a_counter_wait_continues_with_a_new_session_when_its_session_expires() {
     let mut cluster = Cluster::start("counter-outage", 1);
     let server = cluster.leader().await;
+    let set = cluster.run(["counter", "set", "jobs", "0"]).await;
+    assert_eq!(set.code, 0, "{set:?}");
     let waiter = cluster.begin(["counter", "wait", "jobs", "1"]);
     let client = cluster.client();
-    let first = eventually("the session of the wait", || async {
+    // A session is listed before its owner has heard of it, and a wait that has not begun gives up.
+    let first = eventually("the wait", || async {
+        (client.counters().await.ok()?[0].waiters == 1).then_some(())?;
         client.sessions().await.ok()?.first().cloned()
     })
     .await;
