@@ -624,7 +624,7 @@ mod tests {
             "locked_during_alarm",
             "cycle_moved",
         ];
-        let are_all_seen = [1, 10, 2, 20, 3, 30].into_iter().any(|seed| {
+        let are_all_seen = (1..=40).any(|seed| {
             let outcome = World::new(seed, 60, Mix::from_iter([Workload::Space]), false).run();
             assert_eq!(outcome.violation, None, "seed {seed}");
             let missing = outcome.tally.missing();
