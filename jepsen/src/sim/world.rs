@@ -467,6 +467,8 @@ impl World {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::RangeInclusive;
+
     use super::*;
 
     #[test]
@@ -502,25 +504,20 @@ mod tests {
     #[test]
     fn the_workloads_of_queue_checkers_and_guards_get_past_their_set_up() {
         let mix = Mix::from_iter([Workload::Dispatch, Workload::Retention, Workload::Guards]);
-        let mut unseen = vec![
+        let operations = vec![
             "job_extended",
             "jobs_purged",
             "job_key_known",
             "wait_parked",
             "guard_accepted",
         ];
-        let are_all_seen = (1..=10).any(|seed| {
-            let missing = World::new(seed, 40, mix, false).run().tally.missing();
-            unseen.retain(|it| missing.contains(it));
-            unseen.is_empty()
-        });
-        assert!(are_all_seen, "{unseen:?}");
+        assert_all_occur(mix, 1..=10, 40, operations);
     }
 
-    /// Runs at most this many seeds, without a violation, until each operation has occurred.
-    fn assert_all_occur(mix: Mix, seeds: u64, mut unseen: Vec<&str>) {
-        let are_all_seen = (1..=seeds).any(|seed| {
-            let outcome = World::new(seed, 40, mix, false).run();
+    /// Runs these seeds for `seconds` each, without a violation, until each operation has occurred.
+    fn assert_all_occur(mix: Mix, seeds: RangeInclusive<u64>, seconds: u64, mut unseen: Vec<&str>) {
+        let are_all_seen = seeds.into_iter().any(|seed| {
+            let outcome = World::new(seed, seconds, mix, false).run();
             assert_eq!(outcome.violation, None, "seed {seed}");
             let missing = outcome.tally.missing();
             unseen.retain(|it| missing.contains(it));
@@ -540,7 +537,7 @@ mod tests {
             "timeout_wait_lengthened",
             "kept_job_found",
         ];
-        assert_all_occur(mix, 20, operations);
+        assert_all_occur(mix, 1..=20, 40, operations);
     }
 
     #[test]
@@ -552,7 +549,7 @@ mod tests {
             "group_snoozed",
             "taken_from_several_queues",
         ];
-        assert_all_occur(mix, 10, operations);
+        assert_all_occur(mix, 1..=10, 40, operations);
     }
 
     #[test]
@@ -567,27 +564,21 @@ mod tests {
             "slot_moved",
             "slots_even",
         ];
-        assert_all_occur(mix, 10, operations);
+        assert_all_occur(mix, 1..=10, 40, operations);
     }
 
     #[test]
     #[ignore = ".ci/run seeds"]
     fn a_backlog_is_packed_merged_fetched_and_repaired() {
-        let mut unseen = vec![
+        let operations = vec![
             "payloads_packed",
             "packs_merged",
             "payloads_fetched",
             "payloads_repaired",
             "crash_during_pack",
         ];
-        let are_all_seen = (1..=20).any(|seed| {
-            let outcome = World::new(seed, 40, Mix::from_iter([Workload::Backlog]), false).run();
-            assert_eq!(outcome.violation, None, "seed {seed}");
-            let missing = outcome.tally.missing();
-            unseen.retain(|it| missing.contains(it));
-            unseen.is_empty()
-        });
-        assert!(are_all_seen, "{unseen:?}");
+        let mix = Mix::from_iter([Workload::Backlog]);
+        assert_all_occur(mix, 1..=20, 40, operations);
     }
 
     #[test]
@@ -604,34 +595,22 @@ mod tests {
     fn each_kind_of_sick_disk_costs_one_member() {
         let kinds = ["log", "packs", "checkpoints"]
             .map(|files| ["uneven", "hung", "unreadable"].map(|it| format!("{it}_{files}")));
-        let mut unseen = kinds.concat();
-        let are_all_seen = (1..=20).any(|seed| {
-            let outcome = World::new(seed, 60, Mix::from_iter([Workload::Disks]), false).run();
-            assert_eq!(outcome.violation, None, "seed {seed}");
-            let missing = outcome.tally.missing();
-            unseen.retain(|it| missing.contains(&it.as_str()));
-            unseen.is_empty()
-        });
-        assert!(are_all_seen, "{unseen:?}");
+        let operations = Vec::from_iter(kinds.iter().flatten().map(String::as_str));
+        let mix = Mix::from_iter([Workload::Disks]);
+        assert_all_occur(mix, 1..=20, 60, operations);
     }
 
     #[test]
     #[ignore = ".ci/run seeds"]
     fn locks_and_cycles_go_on_while_the_quota_and_the_disks_are_full() {
-        let mut unseen = vec![
+        let operations = vec![
             "disk_filled",
             "write_postponed",
             "locked_during_alarm",
             "cycle_moved",
         ];
-        let are_all_seen = (1..=40).any(|seed| {
-            let outcome = World::new(seed, 60, Mix::from_iter([Workload::Space]), false).run();
-            assert_eq!(outcome.violation, None, "seed {seed}");
-            let missing = outcome.tally.missing();
-            unseen.retain(|it| missing.contains(it));
-            unseen.is_empty()
-        });
-        assert!(are_all_seen, "{unseen:?}");
+        let mix = Mix::from_iter([Workload::Space]);
+        assert_all_occur(mix, 1..=40, 60, operations);
     }
 
     #[test]
