@@ -20,11 +20,12 @@
 //! | 8 | 0.1.5 | 5 | one rule for the quota and the disks, locks beyond the quota, turns for timers, penalties, moving slots, minimum holds, one suspect per worker, events for ended claims, safe points, a floor for timestamps, and restores that keep revisions |
 //! | 9 | 0.1.6 | 5 | results, errors and scheduled runs follow a majority of the disks, and the harm of penalties and of suspects is limited |
 //! | 10 | 0.1.7 | 5 | the progress, times and snoozes of jobs, summaries of retained jobs, the rates, pauses and limits of groups, and takes from several queues |
+//! | 11 | | 5 | groups halt by default, successors wait for holders that are stopping, finished batches are remembered, attempts are never returned, and scheduled runs wait for room |
 //!
 //! The constants follow in the order of their versions, and mark where applying branches.
 
 /// The highest apply version that this binary supports.
-pub const APPLY_VERSION_LATEST: u32 = 10;
+pub const APPLY_VERSION_LATEST: u32 = 11;
 
 /// The lowest apply version at which clients are served: that of the last release. Every peer that
 /// may connect supports it.
@@ -137,3 +138,18 @@ pub const FREE_PIN_MOVES_SINCE: u32 = 9;
 pub const JOB_STATUS_SINCE: u32 = 10;
 /// The backoff after an attempt's timeout is lengthened, differently for each job.
 pub const TIMEOUT_SPREAD_SINCE: u32 = 10;
+
+/// A schedule belongs to its queue, and a run that finds no room stays due.
+pub const OWNED_SCHEDULES_SINCE: u32 = 11;
+/// A put is rejected if it could not do with its unique key what it asks for.
+pub const STRICT_KEYS_SINCE: u32 = 11;
+/// A claim or a grant that is taken away keeps its place until its holder has stopped.
+pub const STOPPING_HOLDERS_SINCE: u32 = 11;
+/// An ordered group halts at a dead job unless its queue's settings suggest otherwise.
+pub const DEFAULT_HALT_SINCE: u32 = 11;
+/// A finished batch is remembered, and one with cancelled jobs makes its waiters dead.
+pub const FINISHED_BATCHES_SINCE: u32 = 11;
+/// No attempt is returned. Instead, a job that has lost a worker is a suspect in its last attempt.
+pub const STRICT_ATTEMPTS_SINCE: u32 = 11;
+/// A sequence continues above its highest key.
+pub const ASCENDING_SEQUENCES_SINCE: u32 = 11;

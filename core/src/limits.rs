@@ -109,9 +109,15 @@ pub const DRAIN_KEPT_MS: u64 = 7 * 24 * 3_600_000;
 /// A suspect that has run for this long no longer keeps others from its worker. It may hang, or be
 /// waiting for the result of one of them. Changing it needs a new apply version.
 pub const SUSPECT_COUNTS_MS: u64 = 600_000;
-/// A job gets its last attempt back until it has run this often. By its tenth run, eight halvings
-/// have set it apart from 500 other jobs. Changing it needs a new apply version.
-pub const SUSPECT_RUNS_MAX: u32 = 10;
+/// How long a successor waits at most for a holder with this TTL that was told to stop. A holder that
+/// hangs would lose its session within its TTL, and a long TTL must not make a cancel useless. Changing
+/// it needs a new apply version.
+pub fn stopping_ms(ttl_ms: u64) -> u64 {
+    ttl_ms.min(30_000)
+}
+/// How long a finished batch is remembered. It covers a producer that is slow or restarts between its
+/// puts. Changing it needs a new apply version.
+pub const BATCH_REMEMBERED_MS: u64 = 3_600_000;
 /// The longest minimum hold of a lock. It covers a task that runs daily, and bounds how long a
 /// mistaken value blocks the lock.
 pub const AT_LEAST_MS_MAX: u64 = 24 * 3_600_000;

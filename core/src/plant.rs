@@ -221,9 +221,8 @@ plants! {
     PileUpSlots "pile-up-slots" 1,
     KeepSlotsOnTheBench "keep-slots-on-the-bench" 1,
     ShareBySession "share-by-session" 1,
-    ChargeASharedLoss "charge-a-shared-loss" 1,
-    ReturnAnOnlyAttempt "return-an-only-attempt" 1,
-    ReturnAttemptsForEver "return-attempts-for-ever" 1,
+    ReturnALastAttempt "return-a-last-attempt" 1,
+    RiskALastAttempt "risk-a-last-attempt" 1,
     NeverHalveALimit "never-halve-a-limit" 1,
     WaitForAFreeWorker "wait-for-a-free-worker" 3,
     ForgetARemoval "forget-a-removal" 4,
@@ -249,6 +248,13 @@ plants! {
     ParkOnlyTheFirstQueue "park-only-the-first-queue" 3,
     ServeAWaitTwice "serve-a-wait-twice" 3,
     CountSuspectsPerQueue "count-suspects-per-queue" 1,
+    FreeAPlaceAtOnce "free-a-place-at-once" 1,
+    IgnoreAStoppedWorker "ignore-a-stopped-worker" 1,
+    GrantAForcedLockAtOnce "grant-a-forced-lock-at-once" 1,
+    RestartAFinishedBatch "restart-a-finished-batch" 1,
+    RunAWaiterWithoutItsJobs "run-a-waiter-without-its-jobs" 1,
+    NeverHaltByDefault "never-halt-by-default" 1,
+    DropARunWithoutRoom "drop-a-run-without-room" 1,
 }
 
 /// The planted bugs of payloads.

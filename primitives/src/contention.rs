@@ -36,6 +36,7 @@ mod rules;
 mod sets;
 pub mod shared;
 pub mod slots;
+mod stopping;
 mod stored_response;
 mod succession;
 mod ticket;
@@ -503,6 +504,7 @@ impl Primitive for Contenders {
 
     fn before_end(&self, context: &mut Context<'_>, session: SessionId, reason: EndReason) {
         penalty::before_end(self, context, session, reason);
+        stopping::before_end(self, context, session, reason);
     }
 
     fn outlives(&self, record: &Record, reason: EndReason, now: LogTime) -> Option<Bytes> {

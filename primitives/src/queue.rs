@@ -3,15 +3,16 @@
 //! **Rules.**
 //! - Jobs run by descending priority, and in FIFO order within a priority. Jobs that name the same
 //!   *group*, such as a customer, start in FIFO order regardless of priority, and by default one at
-//!   a time. A queue's settings can make its groups take turns, let priorities apply within a
-//!   group, or make a dead job halt its group.
+//!   a time. By default, a dead job halts its group. A queue's settings can make its groups take
+//!   turns, or let priorities apply within a group.
 //! - A group can have a rate, a pause and a concurrency of its own. While it must wait, the other
 //!   groups go on.
 //! - A job can be held until batches of other jobs have finished. A job with a unique key can be
 //!   replaced, and then runs again even if it was claimed.
 //! - A claim has a token. A worker can complete, fail or extend a job only while its claim is
 //!   valid. The claim ends with the worker's session, on timeout, or when the job is completed or
-//!   failed. The session gets an event, unless it has ended the claim itself.
+//!   failed. The session gets an event, unless it has ended the claim itself, and the claim keeps its
+//!   place under a limit on concurrency until the worker has stopped.
 //! - After an unsuccessful claim, a job can be claimed again at its old position in the queue. It
 //!   backs off first if it failed or has lost more than one worker. Each claim counts as an
 //!   attempt, unless the worker released the job. After too many attempts the job is dead, and is
@@ -64,7 +65,9 @@ mod suspects;
 mod totals;
 
 use conclave_core::{
-    apply_version::{APPLY_VERSION_SERVED_MIN, CLAIM_EVENTS_SINCE},
+    apply_version::{
+        APPLY_VERSION_SERVED_MIN, CLAIM_EVENTS_SINCE, FINISHED_BATCHES_SINCE, OWNED_SCHEDULES_SINCE,
+    },
     auth::{Denied, Permit},
     flow::Flow,
     history::Recorder,
@@ -283,8 +286,18 @@ impl Primitive for Queues {
         self.permits_claim_or_wait(permit, record)
     }
 
-    fn known_since(_: &QueueCommand) -> u32 {
-        APPLY_VERSION_SERVED_MIN
+    fn known_since(command: &QueueCommand) -> u32 {
+        let jobs = match &command.command {
+            Some(Command::Put(put)) => &put.jobs[..],
+            Some(Command::Finish(finish)) => &finish.jobs,
+            Some(Command::Schedule(it)) if !it.queue.is_empty() => return OWNED_SCHEDULES_SINCE,
+            _ => &[],
+        };
+        if jobs.iter().any(|job| job.reject_unknown_batches) {
+            FINISHED_BATCHES_SINCE
+        } else {
+            APPLY_VERSION_SERVED_MIN
+        }
     }
 
     fn frees(command: &QueueCommand) -> bool {
@@ -513,6 +526,8 @@ impl Primitive for Queues {
                 if ends(stored::wait(record).request) {
                     context.records.delete(&record.key);
                 }
+            } else if record.key.starts_with(stored::STOPPING) {
+                context.records.delete(&record.key);
             } else if let Some(state) = lost.remove(&record.key) {
                 // Only the previous process knew the tokens of these claims.
                 context.records.put(record.key.clone(), state, None);
@@ -670,7 +685,7 @@ fn dispatch(
     Ok(Outcome::Done(match command {
         Some(Command::Put(put)) => Reply::Numbers(commands.put(put)?),
         Some(Command::Take(take)) => return commands.take(session, request, take),
-        Some(Command::Finish(finish)) => commands.finish(finish)?,
+        Some(Command::Finish(finish)) => commands.finish(session, finish)?,
         Some(Command::Reschedule(reschedule)) => changed(commands.reschedule(reschedule)),
         Some(Command::Delete(delete)) => changed(commands.delete(delete)),
         Some(Command::Purge(purge)) => commands.purge(&purge)?,

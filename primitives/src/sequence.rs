@@ -1,15 +1,15 @@
 //! Sequences: keys `N/00000000000000000001`, `N/00000000000000000002` and so on, each put once.
 //!
 //! **Rules.** Each number is issued once, even if its key is deleted, until the sequence is
-//! forgotten. A number whose key already exists is skipped. After a restore, numbers continue above
-//! any that the old cluster may have issued.
+//! forgotten. Numbers continue above the highest key, which an import may have written. After a
+//! restore, they also continue above any that the old cluster may have issued.
 //!
 //! Any key directly under a name contends for the lock of that name (see [`crate::name`]), as
 //! sequence keys would. So a name belongs either to a lock or election, or to a sequence.
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::{APPLY_VERSION_SERVED_MIN, TRIMMED_SEQUENCES_SINCE},
+    apply_version::{APPLY_VERSION_SERVED_MIN, ASCENDING_SEQUENCES_SINCE, TRIMMED_SEQUENCES_SINCE},
     auth::{Denied, Permit},
     flow::Flow,
     history::Recorder,
@@ -39,6 +39,8 @@ use crate::{
 const SEQUENCES: &[u8] = b"sequence/";
 /// The width of a number. It is fixed so that keys sort numerically.
 const DIGITS: usize = 20;
+/// A key from this number on was not issued by a sequence, and must not use up its numbers.
+const NUMBERS_END: u64 = 1 << 63;
 
 /// The sequence primitive, which needs no index.
 #[derive(Debug, PartialEq)]
@@ -49,7 +51,7 @@ pub struct Sequences;
 pub enum Reply {
     /// The key with this number was put.
     Next(u64),
-    /// The sequence was forgotten. The next number is 1.
+    /// The sequence was forgotten. It starts anew, above its highest key.
     Forgotten,
 }
 
@@ -231,7 +233,10 @@ fn put_next(context: &mut Context<'_>, name: &str, next: SequenceNext) -> Result
         None if is_lock(context.view().keyspace, name) => return Err(Rejection::IsLock),
         None => 0,
     };
-    let newest = planted!(ForgetTheNewestNumber, 0, newest);
+    let mut newest = planted!(ForgetTheNewestNumber, 0, newest);
+    if context.view().system.apply_version() >= ASCENDING_SEQUENCES_SINCE {
+        newest = highest_number(context.view().keyspace, name, newest);
+    }
     let is_free = |number: &u64| context.overlay.get(&key(name, *number)).is_none();
     let number = (newest + 1..).find(is_free).expect("a free number exists");
     let value = Sequence { newest: number }.encode_to_vec();
@@ -241,6 +246,39 @@ fn put_next(context: &mut Context<'_>, name: &str, next: SequenceNext) -> Result
     context.records.put(record, value.into(), None);
     context.overlay.put(key(name, number), next.value, lease);
     Ok(Reply::Next(number))
+}
+
+/// The highest number among a sequence's keys and `lowest`. Keys can be listed only in ascending order,
+/// so this bisects.
+fn highest_number(keyspace: &Keyspace, name: &str, mut lowest: u64) -> u64 {
+    let first_between = |from: u64, end: u64| {
+        let range = KeyRange::new(key(name, from), key(name, end));
+        let keys = keyspace
+            .range(&range, None)
+            .take(limits::LIST_QUEUE_LOOKED_AT);
+        let mut numbers = keys.filter_map(|record| number_of(&record.key[name.len() + 1..]));
+        numbers.next()
+    };
+    // No key has a number from `end` on. There usually is none above `lowest`, which the first step shows.
+    let (mut from, mut end) = (lowest + 1, NUMBERS_END);
+    while from < end {
+        match first_between(from, end) {
+            Some(number) => lowest = number,
+            None => end = from,
+        }
+        from = (lowest + 1).midpoint(end);
+    }
+    lowest
+}
+
+/// The number that the last part of a key stands for.
+fn number_of(digits: &[u8]) -> Option<u64> {
+    let is_number = digits.len() == DIGITS && digits.iter().all(u8::is_ascii_digit);
+    str::from_utf8(digits)
+        .ok()
+        .filter(|_| is_number)?
+        .parse()
+        .ok()
 }
 
 /// Whether a lock or election appears to use this name: some key directly under it is not a

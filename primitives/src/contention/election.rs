@@ -40,8 +40,9 @@ use super::{
     penalty,
     rules::{
         Note, acquire_id_of, done, found, handle_retry, has_others, is_holder, live, not_holder,
-        put_companion, remove_if_restored, remove_key, waiting_on,
+        put_companion, remove_if_restored, waiting_on,
     },
+    stopping::remove_if_forced_out,
     value,
 };
 use crate::{
@@ -168,20 +169,6 @@ fn has_room(contenders: &Contenders, name: &[u8], campaign: &Campaign) -> bool {
     let counts = contenders.candidates.counts(name).unwrap_or_default();
     let is_ranked = campaign.priority != 0 || counts.with_priority != 0;
     !is_ranked || !is_movable(campaign) || counts.movable < limits::RANKED_CANDIDATES_MAX
-}
-
-/// Removes this key if it is the lock-delay of a leader that was forced out. Returns whether it was.
-fn remove_if_forced_out(
-    contenders: &Contenders,
-    context: &mut Context<'_>,
-    record: &Record,
-) -> bool {
-    let is_forced_out =
-        context.view().system.apply_version() >= SUCCESSION_SINCE && value::is_leader_delay(record);
-    if is_forced_out {
-        remove_key(contenders, context, &record.key);
-    }
-    is_forced_out
 }
 
 /// Handles a campaign whose candidate (or etcd lock contender) already exists. As in etcd's

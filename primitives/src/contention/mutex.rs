@@ -15,7 +15,7 @@
 //! - If a holder with a lock-delay is lost, its key stays, bound to no session, until the delay
 //!   ends. Meanwhile there is no holder and all contenders wait, including etcd clients.
 //!   Overwriting the key ends the delay and queues a new contender, so the lost token is never
-//!   reused.
+//!   reused. A holder that is forced out [leaves such a delay](super::stopping) in any case.
 //! - A minimum hold is the lock-delay `N/~at-least`. It is created with the holder's key, and sorts
 //!   directly behind it, so it blocks the lock however the grant ends.
 //! - Core runs a command with a request ID once and responds to its duplicates. An acquire that is
@@ -56,6 +56,7 @@ use super::{
         remove_if_restored, remove_key, remove_set, rewrite, standing, waiting_on,
     },
     sets::Standing,
+    stopping,
     ticket::Ticket,
     value::{self, native},
 };
@@ -88,6 +89,7 @@ pub(crate) fn acquire(
     } = command;
     let lock = key.slice(..name.len());
     remove_if_restored(contenders, context, &key);
+    stopping::confirm(contenders, context, &key);
     if plain {
         return acquire_plain(contenders, context, &lock, key, id, acquire_id);
     }
@@ -241,7 +243,12 @@ pub(crate) fn release(
         return Err(not_holder(context, &lock, token));
     };
     leave(contenders, context, &grant, acquire_id);
-    Ok(done(Reply::Released, Note::Released))
+    let reply = if stopping::is_awaited(context, &grant) {
+        Reply::ReleasedAfterLoss
+    } else {
+        Reply::Released
+    };
+    Ok(done(reply, Note::Released))
 }
 
 /// Takes the lock from a holder, or ends a lock-delay early. Never deletes a possible plain key.
@@ -280,7 +287,7 @@ pub(crate) fn force_release(
             reason: reason.clone(),
         });
     }
-    match value::lock_delay_value(&record, context.now()) {
+    match stopping::delay_value(contenders, context, holder, &record) {
         Some(left) if was_granted && !skip_delay => {
             context.gives_back();
             if is_joined(context, &record) {
@@ -337,7 +344,7 @@ pub(crate) fn outlives(
     }
     let lock = lock_of(&record.key)?;
     let holder = Some(record).filter(|it| standing(contenders, &lock, it) != Standing::Waits)?;
-    value::lock_delay_value(holder, now)
+    value::lock_delay_value(holder, now, 0)
 }
 
 impl Contenders {

@@ -32,7 +32,7 @@ use super::{
         Note, acquire_id_of, done, has_others, is_holder, is_joined, live, not_holder,
         remove_if_restored, waiting_on,
     },
-    sets, value,
+    sets, stopping, value,
 };
 use crate::{Invalid, name::contender_key};
 
@@ -65,6 +65,7 @@ pub(crate) fn acquire(
     };
     for (lock, key, mode) in members() {
         remove_if_restored(contenders, context, key);
+        stopping::confirm(contenders, context, key);
         if let Some(record) = context.overlay.get(key).cloned() {
             return join(
                 contenders, context, &lock, &record, acquire_id, mode, reentrant,

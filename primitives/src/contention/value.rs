@@ -129,13 +129,14 @@ pub(crate) fn session_of(record: &Record) -> Option<SessionId> {
     record.lease.or_else(lost)
 }
 
-/// The lock-delay value for a holder that is lost now, if it requested a delay. It retains the
-/// acquires that share the grant, so that only releasing the last one ends the delay early.
-pub(crate) fn lock_delay_value(holder: &Record, now: LogTime) -> Option<Bytes> {
-    let value = native(holder).filter(|value| value.delay_ms != 0)?;
+/// The lock-delay value for a holder that is lost now, if it requested a delay or `at_least_ms` is not 0.
+/// It retains the acquires that share the grant, so that only releasing the last one ends the delay early.
+pub(crate) fn lock_delay_value(holder: &Record, now: LogTime, at_least_ms: u64) -> Option<Bytes> {
+    let value = native(holder)?;
+    let delay_ms = Some(value.delay_ms.max(at_least_ms)).filter(|ms| *ms != 0)?;
     let left = LockContender {
         wait_until_ms: 0,
-        delay_until_ms: end_of(now, value.delay_ms),
+        delay_until_ms: end_of(now, delay_ms),
         ..value
     };
     Some(left.encode_to_vec().into())
@@ -159,14 +160,14 @@ pub(crate) fn minimum_hold(now: LogTime, delay_ms: u64) -> LockContender {
     }
 }
 
-/// Whether this is the lock-delay of a leader that was forced out.
-pub(crate) fn is_leader_delay(record: &Record) -> bool {
+/// Whether this is a lock-delay that its holder has not asked for, because that was forced out.
+pub(crate) fn is_awaited_holder(record: &Record) -> bool {
     delay(record).is_some_and(|value| value.delay_ms == 0)
 }
 
 /// The same for reports, which must not decode every value that they show.
 pub fn is_forced_out(record: &Record) -> bool {
-    ends_with_mark(&record.value) && is_leader_delay(record)
+    ends_with_mark(&record.value) && is_awaited_holder(record)
 }
 
 /// The IDs of all acquires that share a grant or queue position, oldest first.

@@ -104,6 +104,9 @@ impl Queues {
             let mut queues = named(&wait.queue, &wait.more_queues);
             return Some(queues.try_for_each(|queue| Kind::Queue.write(permit, queue)));
         }
+        if record.key.starts_with(stored::STOPPING) {
+            return Some(Kind::Queue.write(permit, &stored::stopping(record).queue));
+        }
         let is_claim = record.key.starts_with(stored::STATES);
         is_claim.then(|| self.may_use_jobs(permit, &[stored::number(&record.key)]))
     }

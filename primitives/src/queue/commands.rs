@@ -6,6 +6,7 @@
 
 pub(super) mod batches;
 pub(super) mod claims;
+pub(super) mod finished_batches;
 pub(super) mod firing;
 pub(super) mod groups;
 pub(super) mod losses;
@@ -18,10 +19,13 @@ pub(super) mod results;
 pub(super) mod retries;
 pub(super) mod schedules;
 pub(super) mod settings;
+pub(super) mod stopping;
 pub(super) mod turns;
 
 use conclave_core::{
-    apply_version::{JOB_STATUS_SINCE, ORDERED_DELETES_SINCE, QUEUE_POLICIES_SINCE},
+    apply_version::{
+        JOB_STATUS_SINCE, ORDERED_DELETES_SINCE, QUEUE_POLICIES_SINCE, STRICT_KEYS_SINCE,
+    },
     ids::{LogTime, SessionId},
     keyspace::with_encoding,
     machine::Context,
@@ -38,7 +42,7 @@ use self::{
 };
 use super::{
     Rejection, Shortage,
-    conflict::check_job,
+    conflict::{Conflict, check_job},
     index::{Index, JobNumber, entry::Entry, group::Group, jobs_of_queue::QueueIndex},
     payload,
     space::{Gain, Growth},
@@ -121,6 +125,7 @@ impl<'a, 'b> Commands<'a, 'b> {
                 return Err(Rejection::Full(Shortage::FreeSpace, job.queue));
             }
             if let Some(number) = known {
+                self.check_duplicate(number, &job, growth)?;
                 if job.replace {
                     self.replace(number, self.job(job, growth), growth)?;
                 }
@@ -149,6 +154,34 @@ impl<'a, 'b> Commands<'a, 'b> {
                 .put_message(stored::NEWEST, &Newest { newest }, None);
         }
         Ok(numbers)
+    }
+
+    /// Fails if job `number`, which has the key of a new job, cannot stand in for that: it is dead, is in
+    /// another group, or would run before a batch that the new one awaits.
+    fn check_duplicate(
+        &self,
+        number: JobNumber,
+        job: &NewJob,
+        growth: &Growth,
+    ) -> Result<(), Rejection> {
+        if !self.has_version(STRICT_KEYS_SINCE) || growth.is_unattended {
+            return Ok(());
+        }
+        let existing = || {
+            let record = self.context.records.get(&stored::job_key(number));
+            stored::job(record.expect("a job that holds a key has a record"))
+        };
+        let is_new =
+            |batch: &String| self.is_unfinished(batch) && !existing().after.contains(batch);
+        if !job.replace && Status::of(&self.state(number)).is_dead() {
+            Err(Conflict::KeyOfDeadJob.about(&number.to_string()))
+        } else if job.replace && existing().group != job.group {
+            Err(Conflict::ReplaceInOtherGroup.about(&job.queue))
+        } else if job.after.iter().any(is_new) {
+            Err(Conflict::DuplicateWithOtherBatch.about(&job.queue))
+        } else {
+            Ok(())
+        }
     }
 
     /// Stores a new job, in place of the one that it supersedes, if there is room.
@@ -215,6 +248,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             .queue(&new.queue)
             .filter(|_| !new.group.is_empty());
         let ordering = queue.map(QueueIndex::ordering).unwrap_or_default();
+        let halts_by_default = self.halts_by_default(&new, queue, growth);
         Job {
             expires_ms: self.expires(&new.queue, new.delay_ms, new.due_ms),
             queue: new.queue,
@@ -239,7 +273,8 @@ impl<'a, 'b> Commands<'a, 'b> {
             even_if_failed: new.even_if_failed && !new.after.is_empty(),
             after: new.after,
             attempts_max: new.attempts_max,
-            halt_on_dead: ordering.halt_on_dead(),
+            halt_on_dead: ordering.halt_on_dead() || halts_by_default,
+            halts_by_default,
             group_concurrency: ordering.group_concurrency(),
             obstacles: None,
             is_replaceable: new.replace,
@@ -249,6 +284,21 @@ impl<'a, 'b> Commands<'a, 'b> {
             enqueued_ms: stored_date_ms(self.context.view().system),
             ..Job::default()
         }
+    }
+
+    /// Whether a job halts its group although its queue has not said so. A missed run of a schedule
+    /// must not stop all later ones, and a batch reports its dead jobs itself.
+    fn halts_by_default(&self, job: &NewJob, queue: Option<&QueueIndex>, growth: &Growth) -> bool {
+        if job.group.is_empty() || !job.batch.is_empty() || !growth.schedule.is_empty() {
+            return false;
+        }
+        let settings = queue.and_then(|it| it.settings).unwrap_or_default();
+        let group = queue.and_then(|it| it.groups.get(&job.group));
+        let has_own_concurrency = group
+            .and_then(Group::record)
+            .is_some_and(|it| it.concurrency != 0);
+        let version = self.context.view().system.apply_version();
+        settings::halts_by_default(&settings, version) && !has_own_concurrency
     }
 
     /// The highest job number issued.
@@ -323,6 +373,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             }
             Status::Claimed(end) => match before.state {
                 Some(State::Claimed(claim)) if claim.deadline_ms == end => {
+                    self.keep_place(number);
                     retries.timed_out(before)
                 }
                 _ => return self.expire_claim(number, before, end),

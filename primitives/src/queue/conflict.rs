@@ -1,4 +1,4 @@
-//! Settings and job options that exclude each other.
+//! Settings and job options that exclude each other, or that do not fit the jobs which exist.
 
 use conclave_core::limits::JOB_AWAITED_MAX;
 use conclave_proto::internal::{NewJob, Queue};
@@ -44,10 +44,35 @@ pub enum Conflict {
     HaltWithUnordered,
     #[error("a job that runs even if a batch has failed must wait for a batch")]
     EvenIfFailedWithoutAfter,
+    #[error(
+        "it is dead and has this unique key, so the new job would never run; redrive or cancel it, \
+         or put the new job with `replace`"
+    )]
+    KeyOfDeadJob,
+    #[error(
+        "the job with this unique key is in another group, which `replace` cannot change; name its \
+         group, or cancel it first"
+    )]
+    ReplaceInOtherGroup,
+    #[error(
+        "no job has joined it, or it finished too long ago to be remembered; enqueue its jobs first \
+         or in the same call, or pass `allow_empty` (--allow-empty) if it may have none"
+    )]
+    UnknownBatch,
+    #[error(
+        "it already has a schedule of this name, and names are shared by all queues; choose another \
+         name, or delete that schedule first"
+    )]
+    ScheduleOfOtherQueue,
+    #[error(
+        "the job with this unique key does not wait for the batch that this one awaits; use another \
+         key, or cancel that job first"
+    )]
+    DuplicateWithOtherBatch,
 }
 
 /// Append only: stored responses hold an index into this table.
-const ALL: [Conflict; 12] = [
+const ALL: [Conflict; 17] = [
     Conflict::HaltWithExpiry,
     Conflict::HaltWithConcurrency,
     Conflict::AfterWithGroup,
@@ -60,10 +85,15 @@ const ALL: [Conflict; 12] = [
     Conflict::Cycle,
     Conflict::HaltWithUnordered,
     Conflict::EvenIfFailedWithoutAfter,
+    Conflict::KeyOfDeadJob,
+    Conflict::ReplaceInOtherGroup,
+    Conflict::UnknownBatch,
+    Conflict::ScheduleOfOtherQueue,
+    Conflict::DuplicateWithOtherBatch,
 ];
 
 impl Conflict {
-    /// The rejection of a command. `subject` is the batch of a cycle, and otherwise the queue.
+    /// The rejection of a command. `subject` is the batch or the job that it is about, or else the queue.
     pub(super) fn about(self, subject: &str) -> Rejection {
         Rejection::Conflict(self, subject.to_owned())
     }
@@ -83,6 +113,10 @@ impl Conflict {
     pub(super) fn describe(self, subject: &str) -> Described {
         let (kind, reason, name) = match self {
             Self::OwnBatch | Self::Cycle => (Kind::FailedPrecondition, "DEPENDENCY_CYCLE", "batch"),
+            // With this kind, clients and relays that do not know the reason fail only the one job.
+            Self::KeyOfDeadJob => (Kind::InvalidArgument, "KEY_OF_DEAD_JOB", "job"),
+            Self::UnknownBatch => (Kind::InvalidArgument, "UNKNOWN_BATCH", "batch"),
+            Self::ScheduleOfOtherQueue => (Kind::FailedPrecondition, "NAME_IN_USE", "queue"),
             _ => (Kind::InvalidArgument, "INVALID_ARGUMENT", "queue"),
         };
         Described::new(kind, reason, format!("{name} `{subject}`: {self}")).with(name, subject)
@@ -90,19 +124,21 @@ impl Conflict {
 }
 
 pub(super) fn check_settings(queue: &str, settings: &Queue) -> Result<(), Rejection> {
+    let halts = settings.ordering.unwrap_or_default().halt_on_dead();
+    let conflict = excludes_halting(settings).filter(|_| halts);
+    conflict.map_or(Ok(()), |it| Err(it.about(queue)))
+}
+
+/// Why a queue with these settings cannot halt its groups at dead jobs.
+pub(super) fn excludes_halting(settings: &Queue) -> Option<Conflict> {
     let ordering = settings.ordering.unwrap_or_default();
-    let conflict = if !ordering.halt_on_dead() {
-        return Ok(());
-    } else if settings.waiting_ms_max() != 0 || settings.dead_ms_max() != 0 {
-        Conflict::HaltWithExpiry
+    if settings.waiting_ms_max() != 0 || settings.dead_ms_max() != 0 {
+        Some(Conflict::HaltWithExpiry)
     } else if ordering.group_concurrency() > 1 {
-        Conflict::HaltWithConcurrency
-    } else if ordering.unordered() {
-        Conflict::HaltWithUnordered
+        Some(Conflict::HaltWithConcurrency)
     } else {
-        return Ok(());
-    };
-    Err(conflict.about(queue))
+        ordering.unordered().then_some(Conflict::HaltWithUnordered)
+    }
 }
 
 /// Checks a job's names, and that its options fit together.

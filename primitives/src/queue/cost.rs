@@ -5,7 +5,7 @@
 
 use conclave_core::{limits::RECORD_OVERHEAD_BYTES, planted};
 
-use super::stored::{BATCHES, GROUPS, JOBS, STATES};
+use super::stored::{BATCHES, GROUPS, JOBS, STATES, STOPPING};
 
 /// The index of a queue with jobs or settings.
 pub(super) const QUEUE_BYTES: u64 = 1_280;
@@ -41,6 +41,11 @@ pub(super) fn reserved(state_bytes: u64) -> u64 {
 /// The record of a group. Its key has both names, and the index has the group's twice.
 pub(super) fn of_group_record(queue: &str, group: &str) -> u64 {
     GROUP_RECORD_BYTES + (queue.len() + 3 * group.len()) as u64
+}
+
+/// The record of a claim that keeps its place, with its index and timer.
+pub(super) fn of_stopping(queue: &str, group: &str) -> u64 {
+    RECORD_OVERHEAD_BYTES + (STOPPING.len() + 16 + 128 + queue.len() + 2 * group.len()) as u64
 }
 
 /// A wait for a first queue and some more.

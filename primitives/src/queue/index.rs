@@ -51,8 +51,8 @@ use super::{
     per_queue::QueueHash,
     status::Status,
     stored::{
-        self, BATCH_ENDS, BATCHES, GROUPS, JOBS, PROGRESS, QUEUES, RESULTS, SCHEDULES, STATES,
-        THROTTLES, TOTALS, WAITS,
+        self, BATCH_ENDS, BATCHES, FINISHED_BATCHES, GROUPS, JOBS, PROGRESS, QUEUES, RESULTS,
+        SCHEDULES, STATES, STOPPING, THROTTLES, TOTALS, WAITS,
     },
     suspects::{SuspectLoad, SuspectsBySession},
 };
@@ -103,8 +103,18 @@ impl Index {
         }
         index.suspects.changed.clear();
         for prefix in [
-            QUEUES, WAITS, SCHEDULES, THROTTLES, TOTALS, RESULTS, BATCHES, BATCH_ENDS, PROGRESS,
+            QUEUES,
+            WAITS,
+            SCHEDULES,
+            THROTTLES,
+            TOTALS,
+            RESULTS,
+            BATCHES,
+            BATCH_ENDS,
+            PROGRESS,
             GROUPS,
+            STOPPING,
+            FINISHED_BATCHES,
         ] {
             records.scan(prefix).for_each(|record| index.write(&record));
         }
@@ -126,10 +136,11 @@ impl Index {
                 self.set_wait(after, &stored::wait(after));
             }
             (Some(before), Some(after)) => {
-                if before.key.starts_with(SCHEDULES) {
-                    self.remove_schedule(before);
-                } else if before.key.starts_with(PROGRESS) {
-                    self.progress.remove(before);
+                if [SCHEDULES, PROGRESS, FINISHED_BATCHES, STOPPING]
+                    .iter()
+                    .any(|it| before.key.starts_with(it))
+                {
+                    self.erase(before);
                 }
                 self.write(after);
             }
@@ -184,6 +195,14 @@ impl Index {
             });
         } else if key.starts_with(PROGRESS) {
             self.progress.insert(record);
+        } else if let Some(claim) = stored::stopping_of(key) {
+            self.set_stopping(claim, record, true);
+        } else if let Some(name) = stored::name_after(FINISHED_BATCHES, key) {
+            let (until_ms, name) = (stored::finished_batch(record).until_ms, Arc::from(name));
+            self.timers
+                .finished_batches
+                .insert((until_ms, Arc::clone(&name)));
+            self.results.insert_batch(name, record);
         }
     }
 
@@ -221,8 +240,25 @@ impl Index {
             self.batches.set_end(name, revision, None);
         } else if key.starts_with(PROGRESS) {
             self.progress.remove(record);
+        } else if let Some(claim) = stored::stopping_of(key) {
+            self.set_stopping(claim, record, false);
+        } else if let Some(name) = stored::name_after(FINISHED_BATCHES, key) {
+            let until_ms = stored::finished_batch(record).until_ms;
+            self.timers
+                .finished_batches
+                .remove(&(until_ms, name.into()));
+            self.results.remove_batch(record);
         }
         None
+    }
+
+    fn set_stopping(&mut self, claim: (Revision, JobNumber), record: &Record, is_stopping: bool) {
+        let stopping = stored::stopping(record);
+        let timer = (stopping.until_ms, Timer::Stopping(claim.0, claim.1));
+        timers::set(&mut self.timers.of_workers, timer, is_stopping);
+        self.queues.change(&stopping.queue, |queue| {
+            queue.set_stopping(claim, (&stopping, record.bytes()), is_stopping, &self.jobs);
+        });
     }
 
     /// Modifies a queue in a way that may change when the first of its groups is due.
@@ -330,10 +366,10 @@ impl Index {
             self.short_schedules.insert(name.clone());
         }
         self.reached.insert((schedule.reached_ms, name.clone()));
-        let next = schedule.dates.first().filter(|_| !waits_for_more);
+        let next = next_try_ms(schedule).filter(|_| !waits_for_more);
         self.timers
             .schedules
-            .extend(next.map(|due_ms| (*due_ms, name)));
+            .extend(next.map(|due_ms| (due_ms, name)));
     }
 
     fn remove_schedule(&mut self, record: &Record) {
@@ -344,8 +380,8 @@ impl Index {
         let name = name.to_owned();
         let schedule = stored::schedule(record);
         self.reached.remove(&(schedule.reached_ms, name.clone()));
-        if let Some(due_ms) = schedule.dates.first() {
-            self.timers.schedules.remove(&(*due_ms, name));
+        if let Some(due_ms) = next_try_ms(&schedule) {
+            self.timers.schedules.remove(&(due_ms, name));
         }
     }
 
@@ -433,4 +469,9 @@ impl Index {
         let expires = self.entry(number).map_or(0, Entry::expires);
         expires != 0 && expires <= now
     }
+}
+
+/// When a schedule next tries to enqueue its job.
+fn next_try_ms(schedule: &JobSchedule) -> Option<u64> {
+    Some(schedule.retry_ms.max(*schedule.dates.first()?))
 }

@@ -12,6 +12,7 @@ use super::{
     commands::{Commands, retries::WORKER_LOST},
     index::{JobNumber, claim_order::Pick},
     space::Growth,
+    suspects::Loss,
 };
 
 impl Commands<'_, '_> {
@@ -52,6 +53,20 @@ pub(super) fn declared_v4(schedule: JobSchedule, wall_ms: u64) -> JobSchedule {
         known_ms: wall_ms,
         cron_as_written: String::new(),
         ..schedule
+    }
+}
+
+/// A last attempt that is lost together with other jobs is returned, unless the job has run ten times or
+/// has only one attempt.
+pub(super) fn return_last_attempt_v10(state: &mut JobState, loss: Loss, attempts_max: u32) {
+    let returned = state.losses.map_or(0, |it| it.attempts_returned);
+    let runs = state.attempts.saturating_add(returned);
+    if state.attempts >= attempts_max && loss.jobs > 1 && attempts_max > 1 && runs < 10 {
+        // Return as many attempts as leave the job one more. That can be several, since the queue's
+        // attempts may have been lowered during the claim.
+        let returned = state.attempts - (attempts_max - 1);
+        state.attempts -= returned;
+        state.losses.get_or_insert_default().attempts_returned += returned;
     }
 }
 

@@ -11,8 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) struct QueueHash(u64);
 
 impl QueueHash {
+    /// Stands for the finished batches, and for no queue.
+    pub(super) const BATCHES: Self = Self(0);
+
     pub(super) fn of(name: &str) -> Self {
-        Self(xxh3_64(name.as_bytes()))
+        Self(xxh3_64(name.as_bytes()).max(1))
     }
 }
 

@@ -23,6 +23,7 @@ use super::{
     cost,
     index::{JobNumber, entry::Entry, jobs_of_queue::QueueIndex},
     payload,
+    per_queue::QueueHash,
 };
 
 /// Waits may always take 1/n of the quota, so that idle workers outlast a shortage. That makes
@@ -140,6 +141,19 @@ impl Commands<'_, '_> {
             Rules::V7(space) => self.fit_result_v7(Some(space), key, finished),
             Rules::V6 => self.fit_result_v7(None, key, finished),
         }
+    }
+
+    /// Makes room among the results for the record of a finished batch. Returns whether it did.
+    pub(super) fn fit_finished_batch(&mut self, bytes: u64) -> bool {
+        let fits = match self.context.rules() {
+            Rules::Current(shares) => {
+                self.make_room_for_result(shares.state_of_majority(), QueueHash::BATCHES, bytes)
+            }
+            // Only the first entries of a new leader can lack marks.
+            Rules::V7(_) | Rules::V6 => true,
+        };
+        self.result_changes.added_bytes += bytes * u64::from(fits);
+        fits
     }
 
     /// The part of an error text that replaces `before` in a job: all of it if the job's queue may

@@ -15,9 +15,13 @@
 //! | `job-result/NUMBER` | a retained finished job, with its result |
 //! | `job-batch/NAME` | the progress of a batch that has unfinished jobs |
 //! | `job-batch-end/REVISION NAME` | how a batch ended, until its waiters are released |
+//! | `job-batch-finished/NAME` | the counts of a finished batch, while it is remembered |
+//! | `job-stopping/TOKEN NUMBER` | a claim that has ended but keeps its place; bound to its session |
 //! | `job-number` | the highest job number issued |
 //!
 //! Numbers, revisions and times are 8 bytes, big-endian.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use conclave_core::{
@@ -27,8 +31,8 @@ use conclave_core::{
     records::Records,
 };
 use conclave_proto::internal::{
-    BatchEnd, FinishedJob, Job, JobBatch, JobGroup, JobNumber, JobSchedule, JobState, JobWaiter,
-    Queue, QueueTotals, job_state::State,
+    BatchEnd, FinishedBatch, FinishedJob, Job, JobBatch, JobGroup, JobNumber, JobSchedule,
+    JobState, JobWaiter, Queue, QueueTotals, StoppingClaim, job_state::State,
 };
 use prost::Message;
 use smallvec::SmallVec;
@@ -52,6 +56,8 @@ pub(super) const TOTALS: &[u8] = b"job-totals/";
 pub(super) const RESULTS: &[u8] = b"job-result/";
 pub(super) const BATCHES: &[u8] = b"job-batch/";
 pub(super) const BATCH_ENDS: &[u8] = b"job-batch-end/";
+pub(super) const FINISHED_BATCHES: &[u8] = b"job-batch-finished/";
+pub(super) const STOPPING: &[u8] = b"job-stopping/";
 pub(super) const NEWEST: &[u8] = b"job-number";
 
 const WELL_FORMED: &str = "only this state machine writes these records";
@@ -132,6 +138,21 @@ pub(super) fn batch_end_of(key: &[u8]) -> Option<(Revision, &str)> {
     Some((u64::from_be_bytes(*revision), str::from_utf8(name).ok()?))
 }
 
+pub(super) fn finished_batch_key(name: &str) -> Bytes {
+    [FINISHED_BATCHES, name.as_bytes()].concat().into()
+}
+
+pub(super) fn stopping_key(token: Revision, number: u64) -> Vec<u8> {
+    [STOPPING, &token.to_be_bytes(), &number.to_be_bytes()].concat()
+}
+
+/// The token and the job's number, if this is such a key.
+pub(super) fn stopping_of(key: &[u8]) -> Option<(Revision, u64)> {
+    let (token, number) = key.strip_prefix(STOPPING)?.split_first_chunk()?;
+    let number = number.try_into().ok()?;
+    Some((u64::from_be_bytes(*token), u64::from_be_bytes(number)))
+}
+
 /// The number at the end of a key.
 pub(super) fn number(key: &[u8]) -> u64 {
     let digits = key.last_chunk().expect("these keys end with a number");
@@ -192,6 +213,14 @@ pub(super) fn batch_end(record: &Record) -> BatchEnd {
     decoded(record)
 }
 
+pub(super) fn finished_batch(record: &Record) -> FinishedBatch {
+    decoded(record)
+}
+
+pub(super) fn stopping(record: &Record) -> StoppingClaim {
+    decoded(record)
+}
+
 pub(super) fn newest(record: Option<&Record>) -> u64 {
     record.map_or(0, |record| decoded::<JobNumber>(record).newest)
 }
@@ -228,6 +257,11 @@ pub(crate) fn is_well_formed(record: &Record) -> bool {
         FinishedJob::decode(value).is_ok()
     } else if named(BATCHES) {
         JobBatch::decode(value).is_ok()
+    } else if named(FINISHED_BATCHES) {
+        let is_finished = |it: JobBatch| it.done.checked_add(it.cancelled) == Some(it.added);
+        FinishedBatch::decode(value).is_ok_and(|it| it.batch.is_some_and(is_finished))
+    } else if stopping_of(key).is_some() {
+        StoppingClaim::decode(value).is_ok_and(|it| is_name(&it.queue))
     } else if batch_end_of(key).is_some() {
         BatchEnd::decode(value).is_ok()
     } else if let Some((queue, group)) = group_of(key) {
@@ -262,7 +296,11 @@ pub(crate) fn are_consistent(records: &Records) -> bool {
     };
     // Nothing would ever delete the progress of a job that has ended.
     let has_job = |progress: &Record| !has_ended(records, number(&progress.key));
+    // The index finds a finished batch by its age.
+    let mut ages = BTreeSet::new();
+    let mut has_own_age = |it: &Record| ages.insert((it.mod_revision, finished_batch(it).position));
     covers_jobs
+        && records.scan(FINISHED_BATCHES).all(|it| has_own_age(&it))
         && records.scan(RESULTS).all(|it| is_final(&it))
         && records.scan(PROGRESS).all(|it| has_job(&it))
 }

@@ -10,10 +10,11 @@
 //!   of the jobs that were lost together or, if it already was a suspect, half of the suspects.
 //! - A worker holds no more suspects than the lowest of their limits, and takes them in order. Other
 //!   jobs keep flowing. A suspect that has run for ten minutes no longer counts.
-//! - A last attempt that is lost together with other jobs is returned, unless the job has run ten
-//!   times or has only one attempt.
+//! - A job that has ever lost its worker has the limit 1 in its last attempt. So it cannot die beside
+//!   another suspect, but it can beside a job that crashes for the first time.
 //! - A release or a snooze of 0 keeps the mark, since workers give back jobs that they have not
-//!   started. Any other report clears it, and so does an operator or a replacement.
+//!   started. Any other report clears it, except before such a last attempt, and so does an operator or
+//!   a replacement.
 //!
 //! A worker is a session, across all queues. Without one, each take says what its caller holds.
 //! [`super::commands::losses`] decides which jobs were lost together.
@@ -45,11 +46,12 @@ pub(super) fn limit(state: &JobState) -> u32 {
 
 /// What remains of a job's losses when it stops being a suspect.
 pub(super) fn cleared(losses: Option<Losses>) -> Option<Losses> {
-    let attempts_returned = losses?.attempts_returned;
-    (attempts_returned != 0).then(|| Losses {
-        attempts_returned,
+    let lasting = Losses {
+        attempts_returned: losses?.attempts_returned,
+        has_lost_worker: losses?.has_lost_worker,
         ..Losses::default()
-    })
+    };
+    (lasting != Losses::default()).then_some(lasting)
 }
 
 /// If this new claim is of a suspect, starts the time for which it counts.
@@ -100,18 +102,6 @@ impl Loss {
                 (self.suspects.min(before) / 2).max(1)
             ),
         }
-    }
-
-    /// Whether that job gets its attempt back.
-    pub(super) fn returns_attempt(self, state: &JobState, attempts_max: u32) -> bool {
-        let returned = state.losses.map_or(0, |it| it.attempts_returned);
-        let runs = state
-            .attempts
-            .saturating_add(planted!(ReturnAttemptsForEver, 0, returned));
-        state.attempts >= attempts_max
-            && (self.jobs > 1 && !planted!(ChargeASharedLoss))
-            && (attempts_max > 1 || planted!(ReturnAnOnlyAttempt))
-            && runs < limits::SUSPECT_RUNS_MAX
     }
 }
 

@@ -143,6 +143,8 @@ pub struct Options {
     pub bcrypt_cost: u32,
     /// The token type: `simple`, or `jwt,` followed by settings as in etcd.
     pub auth_token: String,
+    /// Whether the data is deleted when the server stops. It tells clients that tests may consume it.
+    pub disposable: bool,
     /// Whether to keep a rollback to the previous version possible.
     pub hold_upgrade: bool,
     /// Threads that serve clients; with 0, the node thread does. Defaults to 0 on one or two CPUs,
@@ -202,6 +204,7 @@ impl Default for Options {
             self_signed_cert_validity: 1,
             bcrypt_cost: BCRYPT_COST_DEFAULT,
             auth_token: SIMPLE.to_owned(),
+            disposable: false,
             hold_upgrade: false,
             io_threads: None,
             access: AccessOptions::default(),
@@ -277,6 +280,8 @@ pub struct Settings {
     pub bcrypt_cost: u32,
     /// JWT settings; `None` for simple tokens.
     pub jwt: Option<JwtOptions>,
+    /// See [`Options::disposable`].
+    pub disposable: bool,
     /// See [`Options::hold_upgrade`].
     pub hold_upgrade: bool,
     /// See [`Options::max_learners`].

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use conclave_testkit::in_repository;
 
 /// The highest apply version of the current code.
-pub const APPLY_VERSION: u32 = 10;
+pub const APPLY_VERSION: u32 = 11;
 /// The last release.
 pub const LAST_RELEASE: &str = "0.1.7";
 /// Its highest apply version.

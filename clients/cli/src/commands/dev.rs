@@ -102,6 +102,7 @@ struct ServerSpec {
     /// An IP address, since even `localhost` does not resolve on every machine.
     listen_peer: String,
     data_dir: PathBuf,
+    is_disposable: bool,
     log: PathBuf,
     segment_mib: u64,
 }
@@ -120,7 +121,7 @@ struct Server {
 struct Directory {
     path: PathBuf,
     segment_mib: u64,
-    _temporary: Option<TempDir>,
+    temporary: Option<TempDir>,
 }
 
 #[derive(Debug)]
@@ -242,7 +243,7 @@ fn client(endpoints: &str, tls: Option<&Tls>) -> Result<Client, Failure> {
 
 impl Directory {
     fn new(given: Option<&Path>) -> io::Result<Directory> {
-        let (path, _temporary) = if let Some(path) = given {
+        let (path, temporary) = if let Some(path) = given {
             fs::create_dir_all(path)?;
             (path.to_owned(), None)
         } else {
@@ -252,7 +253,7 @@ impl Directory {
         Ok(Directory {
             segment_mib: segment_mib(&path),
             path,
-            _temporary,
+            temporary,
         })
     }
 
@@ -263,6 +264,7 @@ impl Directory {
             peer: format!("{peer_host}:{}", ports.peer),
             listen_peer: format!("{HOST}:{}", ports.peer),
             data_dir: self.path.join(&name),
+            is_disposable: self.temporary.is_some(),
             log: self.path.join(format!("{name}.log")),
             segment_mib: self.segment_mib,
             name,
@@ -322,6 +324,7 @@ fn start(plan: &ServerSpec, members: &str, tls: Option<&Tls>) -> Result<Server, 
         .args(["--initial-cluster-state", "new"])
         .args(more)
         .arg(format!("--log-segment-mib={}", plan.segment_mib))
+        .args(plan.is_disposable.then_some("--disposable"))
         .arg("--stop-on-stdin-eof")
         // Ctrl-C must reach only this process, which then stops the servers gracefully.
         .process_group(0)

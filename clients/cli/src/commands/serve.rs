@@ -236,6 +236,9 @@ pub(crate) struct ServeArgs {
     /// Stop on stdin EOF; for programs that spawn servers.
     #[arg(long, hide = true)]
     pub(crate) stop_on_stdin_eof: bool,
+    /// Tell clients that tests may consume the data; for `conclave dev` without --data-dir.
+    #[arg(long, hide = true)]
+    pub(crate) disposable: bool,
     /// Size of the log's segments; for `conclave dev` on a small disk.
     #[arg(long, hide = true, value_parser = clap::value_parser!(u64).range(1..=16))]
     pub(crate) log_segment_mib: Option<u64>,
@@ -373,6 +376,7 @@ impl From<ServeArgs> for Options {
             self_signed_cert_validity: args.tls.self_signed_cert_validity,
             bcrypt_cost: args.bcrypt_cost,
             auth_token: args.auth_token,
+            disposable: args.disposable,
             hold_upgrade: args.hold_upgrade,
             io_threads: args.io_threads.map(usize::from),
             access: args.access.options(),

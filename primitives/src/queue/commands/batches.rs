@@ -7,9 +7,13 @@
 //!
 //! 1. The batch's record counts its members: 1,000 added, 999 done.
 //! 2. The last member completes. That command deletes the record, and writes an *end record* with
-//!    the final counts. The name is free for a new batch from then on.
+//!    the final counts. The batch is then [remembered](super::finished_batches) for a while.
 //! 3. A timer releases the waiters one by one, and copies the counts into each.
 //! 4. Another timer deletes the end record.
+//!
+//! If a member was cancelled before it was dead, the batch is *incomplete*. A waiter would run without
+//! some of its inputs, so it becomes dead once all of its batches have ended, unless it has
+//! `even_if_failed`. Cancelling a dead member is how an operator skips it.
 //!
 //! A dead member keeps its batch unfinished, except for waiters with `even_if_failed`. For those,
 //! an end record is written as soon as only dead members are left. The record makes that outcome
@@ -26,8 +30,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use conclave_core::{apply_version::BATCH_OUTCOMES_SINCE, planted};
-use conclave_proto::internal::{AwaitedBatch, BatchCounts, BatchEnd, JobBatch, NewJob};
+use conclave_core::{
+    apply_version::{BATCH_OUTCOMES_SINCE, FINISHED_BATCHES_SINCE},
+    planted,
+};
+use conclave_proto::internal::{AwaitedBatch, BatchCounts, BatchEnd, JobBatch, JobState, NewJob};
 use prost::Message as _;
 
 use super::Commands;
@@ -38,6 +45,7 @@ use crate::queue::{
         JobNumber,
         batches::{BatchSeries, BatchStep},
     },
+    space::Growth,
     stored,
 };
 
@@ -56,6 +64,8 @@ pub(in crate::queue) struct BatchChanges {
 pub(in crate::queue) enum Exit {
     Done,
     Cancelled,
+    /// Cancelled while it was dead.
+    Skipped,
 }
 
 impl Commands<'_, '_> {
@@ -63,6 +73,15 @@ impl Commands<'_, '_> {
     /// even if it comes before the members in that put.
     pub(in crate::queue) fn join_batches(&mut self, jobs: &[NewJob], newest: JobNumber) {
         for job in jobs.iter().filter(|job| !job.batch.is_empty()) {
+            if !self.batches.records.contains_key(&job.batch)
+                && let Some(batch) = self.resume_batch(&job.batch)
+            {
+                let resumed = JobBatch {
+                    since: newest,
+                    ..batch
+                };
+                self.batches.records.insert(job.batch.clone(), resumed);
+            }
             self.batch_mut(&job.batch, newest).added += 1;
         }
     }
@@ -70,23 +89,27 @@ impl Commands<'_, '_> {
     pub(in crate::queue) fn leave_batch(&mut self, number: JobNumber, exit: Exit) {
         let name = self.index.entry(number).map_or("", |entry| entry.batch());
         if !name.is_empty() {
+            let is_strict = self.has_version(FINISHED_BATCHES_SINCE);
             let batch = self.batch_mut(name, 0);
             match exit {
                 Exit::Done => batch.done += 1,
-                Exit::Cancelled => batch.cancelled += 1,
+                Exit::Cancelled | Exit::Skipped => batch.cancelled += 1,
             }
+            batch.is_incomplete |= is_strict && matches!(exit, Exit::Cancelled);
         }
     }
 
-    /// Removes the finished batches from `job.after`, and rejects the job if it might close a
-    /// cycle.
+    /// Removes the unknown batches from `job.after`, and rejects the job if it might close a cycle.
     ///
     /// Returns whether the job [joins late](crate::queue::queries::deletion): it is held, and its
     /// own batch already has waiters.
     pub(in crate::queue) fn hold(&mut self, job: &mut NewJob) -> Result<bool, Rejection> {
         job.after.sort_unstable();
         job.after.dedup();
-        job.after.retain(|name| self.is_unfinished(name));
+        let unknown = job.after.extract_if(.., |name| !self.await_batch(name));
+        if let Some(name) = unknown.last().filter(|_| job.reject_unknown_batches) {
+            return Err(Conflict::UnknownBatch.about(&name));
+        }
         if job.after.is_empty() {
             return Ok(false);
         }
@@ -106,6 +129,23 @@ impl Commands<'_, '_> {
         }
         changes.awaited.extend(job.after.iter().cloned());
         Ok(is_awaited)
+    }
+
+    /// Whether a new waiter can wait for this batch. If that has finished, it ends once more with this
+    /// command, which releases the waiter.
+    fn await_batch(&mut self, name: &str) -> bool {
+        if self.is_unfinished(name) {
+            return true;
+        } else if self.batches.records.contains_key(name) {
+            return self.has_version(FINISHED_BATCHES_SINCE);
+        }
+        let Some(batch) = self.remembered(name) else {
+            return false;
+        };
+        let since = self.newest();
+        let ended = JobBatch { since, ..batch };
+        self.batches.records.insert(name.to_owned(), ended);
+        true
     }
 
     pub(in crate::queue) fn run_batch_step(&mut self, name: &str, step: BatchStep) {
@@ -141,7 +181,24 @@ impl Commands<'_, '_> {
                 counts.done += std::mem::take(&mut counts.dead);
             }
         }
+        let is_last = entry.held_for().all(|(bit, _)| state.released & bit != 0);
+        if is_last && !even_if_failed && !planted!(RunAWaiterWithoutItsJobs) {
+            state = self.dead_if_incomplete(number, state);
+        }
         self.rewrite_unclaimed(number, state);
+    }
+
+    /// The state of a waiter whose batches have all ended.
+    fn dead_if_incomplete(&self, number: JobNumber, state: JobState) -> JobState {
+        let is_incomplete = |it: &&AwaitedBatch| it.counts.is_some_and(|it| it.is_incomplete);
+        let Some(awaited) = state.awaited.iter().find(is_incomplete) else {
+            return state;
+        };
+        let entry = self.index.entry(number).expect("a waiter is indexed");
+        let name = entry.awaited(awaited.position);
+        let error = format!("jobs of the batch `{name}` were cancelled");
+        let error = self.fitting_error(number, &state.error, &error, &mut Growth::default());
+        self.retries(number).dead(state, &error)
     }
 
     /// Writes the end record of a batch that has only dead members left, which releases the waiters
@@ -151,10 +208,14 @@ impl Commands<'_, '_> {
         let batch = stored::batch(record.expect("a batch with jobs has a record"));
         let dead = self.index.batches.get(name).map_or(0, |it| it.counts.dead);
         self.write_end(name, &batch, dead as u64);
+        if self.has_version(FINISHED_BATCHES_SINCE) {
+            self.batch_mut(name, 0).is_spent = true;
+        }
     }
 
     pub(in crate::queue) fn write_batches(&mut self) {
-        while let Some((name, batch)) = self.batches.records.pop_first() {
+        let mut position = 0;
+        while let Some((name, mut batch)) = self.batches.records.pop_first() {
             let key = stored::batch_key(&name);
             if has_unfinished(&batch) {
                 let value = batch.encode_to_vec().into();
@@ -162,13 +223,16 @@ impl Commands<'_, '_> {
                 continue;
             }
             self.context.records.delete(&key);
-            let is_awaited = self
-                .index
-                .batches
-                .get(&name)
-                .is_some_and(BatchSeries::is_awaited);
+            let indexed = self.index.batches.get(&name);
+            let is_awaited = indexed.is_some_and(BatchSeries::is_awaited)
+                || self.batches.awaited.contains(&name) && self.has_version(FINISHED_BATCHES_SINCE);
             if is_awaited && self.has_version(BATCH_OUTCOMES_SINCE) {
                 self.write_end(&name, &batch, 0);
+            }
+            if self.has_version(FINISHED_BATCHES_SINCE) {
+                (batch.since, batch.is_spent) = (0, batch.is_spent || is_awaited);
+                self.remember_batch(&name, batch, position);
+                position += 1;
             }
         }
     }
@@ -181,6 +245,7 @@ impl Commands<'_, '_> {
                 done: batch.done,
                 dead,
                 cancelled: batch.cancelled,
+                is_incomplete: batch.is_incomplete,
             }),
         };
         let key = stored::batch_end_key(self.context.records.revision(), name);

@@ -299,7 +299,7 @@ impl Commands<'_, '_> {
             return false;
         }
         let mut job = with_defaults(job, queue.policy());
-        let state = self.claim(pick, &job, state, claims.taker);
+        let state = self.claim(queue, pick, &job, state, claims.taker);
         let version = view.system.apply_version();
         describe_attempt(&mut job, &state, queue.settings.as_ref(), version);
         if job.suspect_limit != 0 {
@@ -385,13 +385,22 @@ impl Commands<'_, '_> {
         limits::SESSION_JOBS_MAX.saturating_sub(has)
     }
 
-    fn claim(&mut self, pick: &Pick, job: &Job, before: JobState, taker: Taker) -> JobState {
+    fn claim(
+        &mut self,
+        queue: &QueueIndex,
+        pick: &Pick,
+        job: &Job,
+        before: JobState,
+        taker: Taker,
+    ) -> JobState {
+        let concurrency_max = queue.policy().concurrency_max();
         let mut state = JobState {
             attempts: before.attempts.saturating_add(1),
             state: Some(State::Claimed(Claimed {
                 token: self.context.records.revision(),
                 until_ms: self.after_or_zero(taker.timeout_ms),
                 deadline_ms: self.after_or_zero(job.attempt_timeout_ms),
+                keeps_place: self.keeps_place(job, concurrency_max, taker.session),
             })),
             started_ms: stored_date_ms(self.context.view().system),
             ..before
@@ -420,8 +429,9 @@ fn may_start(
     let is_released = state.released.count_ones() as usize == job.after.len();
     let halted_by = group.and_then(|(group, _)| group.halted_by());
     let is_halted = !job.unordered && halted_by.is_some_and(|dead| dead < number);
-    let claims = group.map_or(0, |(group, added)| group.claims() + added);
-    let own = group.and_then(|(group, _)| group.own_concurrency(|| job.halt_on_dead));
+    let claims = group.map_or(0, |(group, added)| group.places_taken() + added);
+    let is_always_exclusive = || job.halt_on_dead && !job.halts_by_default;
+    let own = group.and_then(|(group, _)| group.own_concurrency(is_always_exclusive));
     let has_room = claims <= own.unwrap_or(job.group_concurrency).max(1) as usize;
     let must_wait = group.is_some_and(|(group, _)| group.must_wait());
     check(is_ready, "a job is due and unclaimed", number)

@@ -11,7 +11,8 @@
 //!
 //! - the jobs of each queue, separately for log time and for the wall clock;
 //! - the groups of each queue;
-//! - all waits and throttled queues; all retained results; all schedules;
+//! - all waits, throttled queues and stopping workers; all retained results; all finished batches; all
+//!   schedules;
 //! - each batch that has ended.
 //!
 //! In the example, `mail` fires 512 timers and at most four more, and then `billing` fires its one.
@@ -61,6 +62,10 @@ impl Commands<'_, '_> {
             Timer::Schedule(name) => self.reach_run_time(&name),
             Timer::Group(queue) => self.fire_group_timer(&queue),
             Timer::Result(number) => drop(records.delete(&stored::result_key(number))),
+            Timer::FinishedBatch(name) => drop(records.delete(&stored::finished_batch_key(&name))),
+            Timer::Stopping(token, number) => {
+                records.delete(&stored::stopping_key(token, number));
+            }
             Timer::Wait(wait) => drop(records.delete(&stored::wait_key(wait))),
             Timer::Throttle(queue) => drop(records.delete(&stored::throttle_key(&queue))),
         }

@@ -98,6 +98,7 @@ impl Commands<'_, '_> {
         let loss = count(self.index, &claims);
         for claim in claims {
             let number = stored::number(&claim.key);
+            self.keep_place(number);
             let state = self
                 .retries(number)
                 .lost(stored::state(claim), EXPIRED, loss);

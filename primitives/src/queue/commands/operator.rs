@@ -108,6 +108,7 @@ impl Commands<'_, '_> {
             // Allowed above the quota, since the job has reserved the space for its state.
             self.context.gives_back();
         }
+        self.keep_place(number);
         self.write(number, &state, None);
         true
     }
@@ -185,7 +186,13 @@ impl Commands<'_, '_> {
             };
             self.keep_finished(number, &job, end);
         }
-        self.leave_batch(number, Exit::Cancelled);
+        let exit = if status.is_dead() {
+            Exit::Skipped
+        } else {
+            Exit::Cancelled
+        };
+        self.leave_batch(number, exit);
+        self.keep_place(number);
         // Allowed above the quota, since a cancellation writes less than it deletes.
         self.context.gives_back();
         self.delete_one(number, &mut Growth::default());

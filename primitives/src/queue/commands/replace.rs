@@ -65,6 +65,7 @@ impl Commands<'_, '_> {
             enqueued_ms: old.enqueued_ms,
             after: old.after,
             halt_on_dead: old.halt_on_dead,
+            halts_by_default: old.halts_by_default,
             group_concurrency: old.group_concurrency,
             unordered: old.unordered,
             even_if_failed: old.even_if_failed,

@@ -24,12 +24,16 @@ type Reported = Result<(), JobClaim>;
 
 impl Commands<'_, '_> {
     /// Saves progress, and then applies the rest of a report, which that never makes fail.
-    pub(in crate::queue) fn finish(&mut self, mut finish: QueueFinish) -> Result<Reply, Rejection> {
+    pub(in crate::queue) fn finish(
+        &mut self,
+        session: SessionId,
+        mut finish: QueueFinish,
+    ) -> Result<Reply, Rejection> {
         if finish.progress.is_empty() {
-            return self.apply_reports(finish);
+            return self.apply_reports(session, finish);
         }
         let Unsaved { stale, dropped } = self.save_progress(mem::take(&mut finish.progress));
-        let mut reply = self.apply_reports(finish)?;
+        let mut reply = self.apply_reports(session, finish)?;
         if let Reply::Finished(claims) = &mut reply {
             let listed = BTreeSet::from_iter(claims.iter().map(|it| (it.number, it.token)));
             let is_new = |it: &JobClaim| !listed.contains(&(it.number, it.token));
@@ -40,7 +44,11 @@ impl Commands<'_, '_> {
 
     /// Ends and extends claims, and enqueues new jobs. If there are new jobs and any claim is
     /// stale, nothing is applied.
-    fn apply_reports(&mut self, finish: QueueFinish) -> Result<Reply, Rejection> {
+    fn apply_reports(
+        &mut self,
+        session: SessionId,
+        finish: QueueFinish,
+    ) -> Result<Reply, Rejection> {
         let QueueFinish {
             acks,
             nacks,
@@ -71,16 +79,19 @@ impl Commands<'_, '_> {
                 .iter()
                 .filter_map(|it| self.nack(it, &mut growth).err()),
         );
+        self.confirm_stops(session, &stale);
         stale.extend(
             extensions
                 .into_iter()
                 .filter_map(|it| self.extend(it).err()),
         );
+        let before = stale.len();
         stale.extend(
             releases
                 .chain(snoozes)
                 .filter_map(|it| self.give_back(it, &mut growth).err()),
         );
+        self.confirm_stops(session, &stale[before..]);
         if !stale.is_empty() && planted!(PutTheNextJobAnyway) {
             self.put_all(jobs, &mut growth)?;
             return Ok(Reply::Finished(stale));
@@ -237,7 +248,11 @@ impl Commands<'_, '_> {
             losses,
             ..state
         };
-        self.write(number, &restarted(state), None);
+        let mut state = restarted(state);
+        if state.losses.is_some() {
+            self.retries(number).isolate_last_attempt(&mut state);
+        }
+        self.write(number, &state, None);
         Ok(())
     }
 

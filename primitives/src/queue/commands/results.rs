@@ -131,7 +131,12 @@ impl Commands<'_, '_> {
 
     /// Adds these bytes to a queue's usage, and evicts results until they fit. Returns whether they
     /// do. If not, it changes nothing.
-    fn make_room_for_result(&mut self, room: Room, queue: QueueHash, bytes: u64) -> bool {
+    pub(in crate::queue) fn make_room_for_result(
+        &mut self,
+        room: Room,
+        queue: QueueHash,
+        bytes: u64,
+    ) -> bool {
         let index = &self.index.results;
         let records = self.context.view().records;
         let share = self.context.quota_bytes() / limits::QUOTA_PARTS_RESULTS;
@@ -150,7 +155,7 @@ impl Commands<'_, '_> {
                 usages.set(own);
                 return false;
             };
-            let record = records.get(&stored::result_key(oldest.1));
+            let record = records.get(&index.key(usage.queue, oldest));
             let record = record.expect("every indexed result has a record");
             freed += record.bytes();
             usages.set(QueueUsage {

@@ -2,7 +2,8 @@
 
 use conclave_core::{
     apply_version::{
-        QUEUE_POLICIES_SINCE, SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE, TIMEOUT_SPREAD_SINCE,
+        QUEUE_POLICIES_SINCE, STRICT_ATTEMPTS_SINCE, SUSPECT_LIMITS_SINCE, SUSPECTS_SINCE,
+        TIMEOUT_SPREAD_SINCE,
     },
     planted,
     system::System,
@@ -74,13 +75,26 @@ impl<'a> Retries<'a> {
             0 => 0,
             delay_ms => after(self.system.log_time(), delay_ms),
         };
-        JobState {
+        let mut state = JobState {
             failures: self.counted(state.failures),
             error: error.to_owned(),
             state: Some(State::WaitsUntilMs(until_ms)),
             suspect_until_ms: 0,
             losses: suspects::cleared(state.losses),
             ..state
+        };
+        self.isolate_last_attempt(&mut state);
+        state
+    }
+
+    /// Makes a waiting job a [suspect](suspects) with the limit 1 if it has lost a worker before, and
+    /// has one attempt left.
+    pub(in crate::queue) fn isolate_last_attempt(&self, state: &mut JobState) {
+        if let Some(losses) = state.losses.as_mut().filter(|it| it.has_lost_worker)
+            && state.attempts.saturating_add(1) >= self.settings.attempts_max()
+            && !planted!(RiskALastAttempt)
+        {
+            losses.suspect_limit = 1;
         }
     }
 
@@ -108,12 +122,10 @@ impl<'a> Retries<'a> {
         let delay_ms = self.after_loss_ms(state.attempts);
         let limit = loss.next_limit(&state);
         let is_replaced = state.restart.is_some();
-        if version >= SUSPECT_LIMITS_SINCE && loss.returns_attempt(&state, max) {
-            // Return as many attempts as leave the job one more. That can be several, since the queue's
-            // attempts may have been lowered during the claim.
-            let returned = state.attempts - (max - 1);
-            state.attempts -= returned;
-            state.losses.get_or_insert_default().attempts_returned += returned;
+        if version >= STRICT_ATTEMPTS_SINCE && !planted!(ReturnALastAttempt) {
+            state.losses.get_or_insert_default().has_lost_worker = true;
+        } else if version >= SUSPECT_LIMITS_SINCE {
+            legacy::return_last_attempt_v10(&mut state, loss, max);
         }
         let mut state = self.failed(state, error, Some(delay_ms));
         if let Some(State::WaitsUntilMs(due)) = state.state.filter(|_| !is_replaced) {
@@ -122,6 +134,7 @@ impl<'a> Retries<'a> {
                 state.suspect_until_ms = legacy::suspect_until_v8(state.attempts, max, due);
             } else if version >= SUSPECT_LIMITS_SINCE && limit != 0 {
                 state.losses.get_or_insert_default().suspect_limit = limit;
+                self.isolate_last_attempt(&mut state);
             }
         }
         state

@@ -2,9 +2,14 @@
 //!
 //! The leader's server computes the run times. Members must not evaluate cron expressions during
 //! apply, since their time zone rules may differ.
+//!
+//! A run that finds its queue or the cluster full stays due, as if the cluster were down. It is tried
+//! again after a quarter of the time for which it has been late, within [`RETRY_MS`].
+
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use conclave_core::{limits, space::Consumer};
+use conclave_core::{apply_version::OWNED_SCHEDULES_SINCE, limits, planted, space::Consumer};
 use conclave_proto::internal::{Horizon, JobSchedule, NewJob, QueueDates, QueueSchedule};
 use prost::Message as _;
 
@@ -25,17 +30,22 @@ use crate::{
 /// How many future run times a schedule can hold. It leaves room for those that `calendar` adds at
 /// once, but each run rewrites the record with all of them. Changing it needs a new apply version.
 const RUN_TIMES_MAX: usize = 64;
+/// The pause before a run that found no room is tried again. Each try is an entry in the log. Changing
+/// it needs a new apply version.
+const RETRY_MS: RangeInclusive<u64> = 1_000..=60_000;
 
 impl Commands<'_, '_> {
     pub(in crate::queue) fn schedule(&mut self, schedule: QueueSchedule) -> Result<(), Rejection> {
         validate_name(&schedule.name).map_err(Rejection::Invalid)?;
         let key = stored::schedule_key(&schedule.name);
         let name = schedule.name;
+        let before = self.context.records.get(&key).map(stored::schedule);
+        let owner = before.as_ref().and_then(|it| Some(&it.job.as_ref()?.queue));
         let Some(schedule) = schedule.schedule else {
-            if self.context.records.get(&key).is_some() {
+            if before.is_some() && (schedule.queue.is_empty() || owner == Some(&schedule.queue)) {
                 self.record_unscheduled(&name);
+                self.context.records.delete(&key);
             }
-            self.context.records.delete(&key);
             return Ok(());
         };
         let no_job = NewJob::default();
@@ -44,8 +54,12 @@ impl Commands<'_, '_> {
         if !job.batch.is_empty() || !job.after.is_empty() {
             return Err(Conflict::ScheduledBatch.about(&job.queue));
         }
+        if let Some(owner) = owner.filter(|it| **it != job.queue)
+            && self.has_version(OWNED_SCHEDULES_SINCE)
+        {
+            return Err(Conflict::ScheduleOfOtherQueue.about(owner));
+        }
         let wall_ms = self.context.date_ms();
-        let before = self.context.records.get(&key).map(stored::schedule);
         let gain = match before.as_ref().and_then(|before| before.job.as_ref()) {
             Some(before) => job.encoded_len().saturating_sub(before.encoded_len()) as u64,
             None => {
@@ -58,7 +72,7 @@ impl Commands<'_, '_> {
         }
         let schedule = match before {
             _ if !self.has_policies() => legacy::declared_v4(schedule, wall_ms),
-            _ if conclave_core::planted!(ResetTheSchedule) => begun(schedule, wall_ms),
+            _ if planted!(ResetTheSchedule) => begun(schedule, wall_ms),
             Some(before) if has_same_rule(&before, &schedule) => {
                 if (&before.job, before.skips_missed) == (&schedule.job, schedule.skips_missed) {
                     return Ok(());
@@ -128,22 +142,32 @@ impl Commands<'_, '_> {
             self.write_schedule(key, &schedule);
             return self.put_scheduled_v4(job);
         }
-        if conclave_core::planted!(PutADateTwice) {
+        if planted!(PutADateTwice) {
             self.put_all(job.clone(), &mut Growth::scheduled(name, run_ms))
                 .ok();
         }
         // A timer cannot be rolled back, so this must fail before it writes. Enqueuing a single job
         // does, except when `forbids_growth` holds.
-        let run = if job.is_empty() {
+        let mut growth = Growth::scheduled(name, run_ms);
+        growth.is_unattended = true;
+        let run = if job.is_empty() && schedule.retry_ms != 0 {
+            Run::Overflow
+        } else if job.is_empty() {
             Run::Missed
         } else if self.forbids_growth() {
             Run::Overflow
         } else {
-            match self.put_all(job, &mut Growth::scheduled(name, run_ms)) {
-                Ok(numbers) => Run::Put(numbers),
-                Err(_) => Run::Overflow,
-            }
+            self.put_all(job, &mut growth)
+                .map_or(Run::Overflow, Run::Put)
         };
+        if !is_skipped {
+            let stays_due =
+                self.has_version(OWNED_SCHEDULES_SINCE) && !planted!(DropARunWithoutRoom);
+            if stays_due && matches!(run, Run::Overflow) {
+                return self.postpone_run(key, schedule, run_ms);
+            }
+            schedule.retry_ms = 0;
+        }
         schedule.overflows += u64::from(matches!(run, Run::Overflow));
         schedule.reached_ms = run_ms;
         schedule.run_from_ms = if is_missed {
@@ -154,6 +178,15 @@ impl Commands<'_, '_> {
         if !is_had {
             self.record_run(name, &schedule, &run);
         }
+        self.write_schedule(key, &schedule);
+    }
+
+    fn postpone_run(&mut self, key: Bytes, mut schedule: JobSchedule, run_ms: u64) {
+        let wall_ms = self.context.date_ms();
+        let pause_ms =
+            (wall_ms.saturating_sub(run_ms) / 4).clamp(*RETRY_MS.start(), *RETRY_MS.end());
+        schedule.retry_ms = wall_ms.saturating_add(pause_ms);
+        schedule.dates.insert(0, run_ms);
         self.write_schedule(key, &schedule);
     }
 
@@ -213,6 +246,7 @@ fn rewound(schedule: JobSchedule, wall_ms: u64) -> JobSchedule {
         horizon: Horizon::Unknown.into(),
         reached_ms: wall_ms,
         run_from_ms: 0,
+        retry_ms: 0,
         had_from_ms,
         had_to_ms,
         ..schedule

@@ -1,6 +1,9 @@
 //! The settings of a queue: their defaults, and the command that changes them.
 
-use conclave_core::{apply_version::QUEUE_POLICIES_SINCE, limits};
+use conclave_core::{
+    apply_version::{DEFAULT_HALT_SINCE, QUEUE_POLICIES_SINCE},
+    limits, planted,
+};
 use conclave_proto::internal::{
     Job, Queue, QueueConfigure, QueueOrdering, QueuePolicy, RateChange,
 };
@@ -11,7 +14,7 @@ use crate::{
     name::validate_name,
     queue::{
         Rejection,
-        conflict::check_settings,
+        conflict::{check_settings, excludes_halting},
         cost,
         index::jobs_of_queue::QueueIndex,
         rate::{self, Bucket},
@@ -64,7 +67,9 @@ pub(in crate::queue) fn effective_settings(settings: Queue, apply_version: u32) 
             burst_max: Some(bucket.map_or(0, |bucket| bucket.burst)),
         }),
         ordering: Some(QueueOrdering {
-            halt_on_dead: Some(ordering.halt_on_dead()),
+            halt_on_dead: Some(
+                ordering.halt_on_dead() || halts_by_default(&settings, apply_version),
+            ),
             group_concurrency: Some(ordering.group_concurrency().max(1)),
             fair: Some(ordering.fair()),
             unordered: Some(ordering.unordered()),
@@ -72,6 +77,18 @@ pub(in crate::queue) fn effective_settings(settings: Queue, apply_version: u32) 
         group_rate: Some(rate::effective(settings.group_rate.unwrap_or_default())),
         ..Queue::default()
     }
+}
+
+/// Whether the groups of a queue halt at a dead job although it has not set `halt_on_dead`. Turns and
+/// rates show that they stand for tenants, whose jobs do not depend on each other.
+pub(in crate::queue) fn halts_by_default(settings: &Queue, apply_version: u32) -> bool {
+    let ordering = settings.ordering.unwrap_or_default();
+    let has_tenants = ordering.fair() || settings.group_rate.is_some_and(|it| it.rate_max() != 0);
+    apply_version >= DEFAULT_HALT_SINCE
+        && ordering.halt_on_dead.is_none()
+        && !has_tenants
+        && excludes_halting(settings).is_none()
+        && !planted!(NeverHaltByDefault)
 }
 
 /// How many attempts a job has in a queue with these settings.

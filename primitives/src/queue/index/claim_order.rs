@@ -73,7 +73,7 @@ pub(in crate::queue) fn picks<'a>(
             position,
         });
         let concurrency = |group: &Group| {
-            let own = group.own_concurrency(|| entry.halts());
+            let own = group.own_concurrency(|| entry.is_always_exclusive());
             own.unwrap_or_else(|| entry.group_concurrency())
         };
         if let Some(group) = group.filter(|group| concurrency(group) > 1)

@@ -30,7 +30,10 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use conclave_core::{ids::LogTime, planted};
-use conclave_proto::internal::{Job, JobState, job_state::Turn};
+use conclave_proto::internal::{
+    Job, JobState,
+    job_state::{State, Turn},
+};
 
 use super::JobNumber;
 use crate::queue::{cost, payload, status::Status, suspects};
@@ -43,6 +46,8 @@ pub(in crate::queue) struct Entry {
     /// Whether the job has a key or keeps its result, so that something may outlast its completion.
     pub(in crate::queue) has_key_or_result: bool,
     pub(in crate::queue) is_scheduled: bool,
+    /// Whether it has a claim that [keeps its place](crate::queue::commands::stopping).
+    pub(in crate::queue) keeps_place: bool,
     /// The size of its state record; 0 if it has none.
     state_bytes: u16,
     /// The size of its payload; 0 if it has none.
@@ -71,6 +76,7 @@ struct Extras {
     attempts_max: u32,
     group_concurrency: u32,
     halts: bool,
+    halts_by_default: bool,
     is_replaceable: bool,
     is_unordered: bool,
     even_if_failed: bool,
@@ -159,6 +165,7 @@ impl Extras {
             attempts_max: job.attempts_max,
             group_concurrency: job.group_concurrency,
             halts: job.halt_on_dead,
+            halts_by_default: job.halts_by_default,
             is_replaceable: job.is_replaceable,
             is_unordered: job.unordered,
             even_if_failed: job.even_if_failed,
@@ -177,6 +184,7 @@ impl Entry {
             status: Status::of_new(job),
             has_key_or_result: !job.key.is_empty() || job.result_kept_ms != 0,
             is_scheduled: !job.schedule.is_empty(),
+            keeps_place: false,
             state_bytes: 0,
             payload_bytes: payload::bytes(job),
             extras: Extras::of(job),
@@ -189,6 +197,7 @@ impl Entry {
 
     pub(in crate::queue) fn set_state(&mut self, state: &JobState) {
         self.status = Status::of(state);
+        self.keeps_place = matches!(state.state, Some(State::Claimed(it)) if it.keeps_place);
         if state.expires_ms != 0 || state.failures != 0 || state.deaths != 0 {
             self.extras.get_or_insert_default();
         }
@@ -223,7 +232,12 @@ impl Entry {
     /// What the job adds to the projected size beyond its records.
     pub(in crate::queue) fn uncounted_bytes(&self) -> u64 {
         let labels = |it: &Extras| cost::of_labels(&it.group, &it.key, &it.batch, &it.after);
-        cost::reserved(self.state_bytes.into()) + self.extras.as_deref().map_or(0, labels)
+        let place = if self.keeps_place {
+            cost::of_stopping(&self.queue, self.group())
+        } else {
+            0
+        };
+        cost::reserved(self.state_bytes.into()) + self.extras.as_deref().map_or(0, labels) + place
     }
 
     /// Adopts the contents of a job whose record was overwritten. Such a job has a unique key, and
@@ -258,6 +272,14 @@ impl Entry {
         })
     }
 
+    /// The batch at this position of `Job::after`.
+    pub(in crate::queue) fn awaited(&self, position: u32) -> &str {
+        let after = self.extras.as_ref().map(|extras| &extras.after);
+        after
+            .and_then(|it| it.get(position as usize))
+            .map_or("", String::as_str)
+    }
+
     pub(in crate::queue) fn is_held(&self) -> bool {
         self.held_for().next().is_some()
     }
@@ -276,6 +298,11 @@ impl Entry {
     /// Whether the job blocks its group when it is dead.
     pub(in crate::queue) fn halts(&self) -> bool {
         self.extras.as_ref().is_some_and(|extras| extras.halts) && !planted!(OvertakeADeadJob)
+    }
+
+    /// Whether the job runs alone in its group, even if that has a concurrency of its own.
+    pub(in crate::queue) fn is_always_exclusive(&self) -> bool {
+        self.halts() && self.extras.as_ref().is_some_and(|it| !it.halts_by_default)
     }
 
     /// Whether the job keeps its key when it is dead. A replaceable one does, since a redrive would

@@ -4,14 +4,15 @@
 //! nothing before that. If a group has both kinds, they share only its concurrency and its turn.
 //!
 //! Each job carries the group concurrency that its queue had when it was enqueued. A concurrency in the
-//! group's [record](group_record) takes the place of those, except in jobs that halt the group.
+//! group's [record](group_record) takes the place of those, except in jobs whose queue had set
+//! `halt_on_dead`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
 };
 
-use conclave_core::planted;
+use conclave_core::{ids::Revision, planted};
 use conclave_proto::internal::{JobGroup, job_state::Turn};
 
 use super::{
@@ -29,8 +30,10 @@ pub(in crate::queue) struct Group {
     claimed: BTreeSet<JobNumber>,
     /// The claimed jobs that allow no other claim, whatever the settings of later jobs.
     exclusive: u32,
-    /// Those of them that halt the group, and so allow none whatever the group's own concurrency.
+    /// Those of them that allow none whatever the group's own concurrency.
     always_exclusive: u32,
+    /// The tokens and jobs of the claims that have ended but keep their places.
+    stopping: BTreeSet<(Revision, JobNumber)>,
     /// How many of its jobs are dead.
     dead: usize,
     /// The dead jobs among `waiting`.
@@ -112,7 +115,7 @@ impl Group {
             Subset::Claimed => {
                 self.claimed.insert(number);
                 self.exclusive += u32::from(concurrency == 1);
-                self.always_exclusive += u32::from(entry.halts());
+                self.always_exclusive += u32::from(entry.is_always_exclusive());
             }
             Subset::Waiting => {
                 let ready = (entry.status == Status::Ready).then_some(concurrency);
@@ -132,7 +135,7 @@ impl Group {
             Subset::Claimed => {
                 self.claimed.remove(&number);
                 self.exclusive -= u32::from(entry.group_concurrency() == 1);
-                self.always_exclusive -= u32::from(entry.halts());
+                self.always_exclusive -= u32::from(entry.is_always_exclusive());
             }
             Subset::Waiting => {
                 self.waiting.remove(&number);
@@ -149,6 +152,19 @@ impl Group {
     /// Whether it has no jobs.
     pub(in crate::queue) fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// Whether nothing is left to remember.
+    pub(super) fn is_unused(&self) -> bool {
+        self.is_empty() && self.record.is_none() && self.stopping.is_empty()
+    }
+
+    pub(super) fn set_stopping(&mut self, claim: (Revision, JobNumber), is_stopping: bool) {
+        if is_stopping {
+            self.stopping.insert(claim);
+        } else {
+            self.stopping.remove(&claim);
+        }
     }
 
     /// Replaces the record by one of this size, and returns the size of the old one.
@@ -214,9 +230,16 @@ impl Group {
     }
 
     /// The group's own concurrency, if that applies to a job.
-    pub(in crate::queue) fn own_concurrency(&self, halts: impl FnOnce() -> bool) -> Option<u32> {
+    pub(in crate::queue) fn own_concurrency(
+        &self,
+        is_always_exclusive: impl FnOnce() -> bool,
+    ) -> Option<u32> {
         let own = self.record()?.concurrency;
-        (own != 0 && !halts()).then_some(planted!(ExceedAnOwnConcurrency, own + 1, own))
+        (own != 0 && !is_always_exclusive()).then_some(planted!(
+            ExceedAnOwnConcurrency,
+            own + 1,
+            own
+        ))
     }
 
     pub(in crate::queue) fn members(&self) -> impl Iterator<Item = JobNumber> {
@@ -233,6 +256,11 @@ impl Group {
         self.claimed.len()
     }
 
+    /// What counts against its concurrency.
+    pub(in crate::queue) fn places_taken(&self) -> usize {
+        self.claimed.len() + self.stopping.len()
+    }
+
     pub(in crate::queue) fn turn(&self) -> Option<Turn> {
         self.turn
     }
@@ -240,14 +268,15 @@ impl Group {
     /// The own rank of the job that can start once these have, if any.
     pub(in crate::queue) fn startable(&self, started: Started, entries: &Entries) -> Option<Rank> {
         let (rank, concurrency) = self.next(started, entries)?;
-        let halts = || entries.get(rank.number).is_some_and(Entry::halts);
-        let (concurrency, exclusive) = match self.own_concurrency(halts) {
+        let entry = || entries.get(rank.number);
+        let own = self.own_concurrency(|| entry().is_some_and(Entry::is_always_exclusive));
+        let (concurrency, exclusive) = match own {
             Some(own) => (own, self.always_exclusive),
             None => (concurrency, self.exclusive),
         };
         let is_exceeded = concurrency > 1 && planted!(ExceedTheGroupConcurrency);
         let concurrency = concurrency as usize + usize::from(is_exceeded);
-        let claims = self.claimed.len() + started.jobs;
+        let claims = self.places_taken() + started.jobs;
         (exclusive == 0 && claims < concurrency).then_some(rank)
     }
 
@@ -291,7 +320,8 @@ impl Group {
         let next = self.next(Started::default(), entries);
         let mut ahead = first.into_iter().chain(next.map(|(rank, _)| rank.number));
         let ahead = ahead.find(|other| *other != number);
-        ahead.or_else(|| self.claimed.first().copied())
+        let stopping = || self.stopping.first().map(|(_, number)| *number);
+        ahead.or_else(|| self.claimed.first().copied().or_else(stopping))
     }
 
     /// The first dead job that blocks the group's ordered jobs.

@@ -1,7 +1,8 @@
 //! The groups of one queue: which of their jobs are ready, what they count for, and their timers.
 //!
-//! A group is here while it has jobs or a [record](crate::queue::group_record). Its next job is among
-//! the queue's ready jobs unless the group must wait, so a claim never has to skip a group.
+//! A group is here while it has jobs, a [record](crate::queue::group_record) or a worker that is
+//! [stopping](crate::queue::commands::stopping). Its next job is among the queue's ready jobs unless the
+//! group must wait, so a claim never has to skip a group.
 //!
 //! **Timers.** Suppose that an operator corrects a group rate from `1/d` to `1/s`. The records that
 //! were computed for the old rate must not stay as they are for a day. Each record has the number of
@@ -99,7 +100,7 @@ impl Groups {
             let limit = entries.get(rank.number).map_or(0, Entry::suspect_limit);
             ready.insert(rank, limit);
         }
-        if group.is_empty() && group.record().is_none() {
+        if group.is_unused() {
             self.by_name.remove(name);
         }
     }
@@ -151,8 +152,9 @@ impl Groups {
         behind.map(|(name, group)| (&**name, &**group))
     }
 
+    /// Whether no group has jobs or a record.
     pub(in crate::queue) fn is_empty(&self) -> bool {
-        self.by_name.is_empty()
+        self.counts.with_jobs == 0 && self.counts.recorded_cost == 0
     }
 
     pub(in crate::queue) fn counts(&self) -> &GroupCounts {
@@ -171,7 +173,10 @@ impl Groups {
 
     /// Whether the space for this group's record is counted even if that does not exist.
     pub(in crate::queue) fn reserves_record(&self, name: &str) -> bool {
-        self.has_rate && self.get(name).is_some()
+        self.has_rate
+            && self
+                .get(name)
+                .is_some_and(|it| !it.is_empty() || it.record().is_some())
     }
 
     /// What the groups add to the projected size beyond their records.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use conclave_core::{
     ids::Revision, keyspace::Record, limits, numbered::NumberSet, planted, space::Footprint,
 };
-use conclave_proto::internal::{Queue, QueueObstacles, QueueOrdering, QueuePolicy};
+use conclave_proto::internal::{Queue, QueueObstacles, QueueOrdering, QueuePolicy, StoppingClaim};
 
 use super::{
     Entries, JobNumber, entry::Entry, group::Group, groups::Groups, ready::Ready, waiters::Waiters,
@@ -34,6 +34,8 @@ pub(in crate::queue) struct QueueIndex {
     stages: [NumberSet; 4],
     pub(in crate::queue) waits: Waiters,
     counts: Counts,
+    /// The claims that have ended but keep their places.
+    pub(in crate::queue) stopping: usize,
     /// The total size of the job records.
     pub(in crate::queue) bytes: u64,
     /// The total size of their payloads.
@@ -145,6 +147,31 @@ impl QueueIndex {
         self.groups.record_bytes = self.groups.record_bytes + bytes - replaced_bytes;
     }
 
+    /// Adds or removes the record, of this size, of a claim that keeps its place.
+    pub(super) fn set_stopping(
+        &mut self,
+        claim: (Revision, JobNumber),
+        (stopping, bytes): (&StoppingClaim, u64),
+        is_stopping: bool,
+        entries: &Entries,
+    ) {
+        let uncounted = cost::of_stopping(&self.name, &stopping.group).saturating_sub(bytes);
+        if is_stopping {
+            self.stopping += 1;
+            self.record_bytes += bytes;
+            self.uncounted_bytes += uncounted;
+        } else {
+            self.stopping -= 1;
+            self.record_bytes -= bytes;
+            self.uncounted_bytes -= uncounted;
+        }
+        if !stopping.group.is_empty() {
+            self.change_group(&stopping.group, entries, |group| {
+                group.set_stopping(claim, is_stopping);
+            });
+        }
+    }
+
     /// A group that has jobs.
     pub(in crate::queue) fn group(&self, name: &str) -> Option<&Group> {
         self.groups.get(name).filter(|group| !group.is_empty())
@@ -206,6 +233,7 @@ impl QueueIndex {
             halted_groups: groups.halted,
             paused_groups: groups.paused,
             rate_limited_groups: groups.at_rate,
+            stopping: self.stopping as u64,
             first_dead: 0,
             suspects: self.ready.suspects().len() as u64,
         }
@@ -232,7 +260,7 @@ impl QueueIndex {
         let max = max * (1 + usize::from(planted!(DoubleTheConcurrency)));
         match max {
             0 => usize::MAX,
-            max => max.saturating_sub(self.counts.claimed),
+            max => max.saturating_sub(self.counts.claimed + self.stopping),
         }
     }
 
@@ -246,6 +274,7 @@ impl QueueIndex {
         self.totals_revision.filter(|_| self.is_unused())
     }
 
+    /// Whether users would say that it does not exist. Its workers may still be stopping.
     pub(in crate::queue) fn is_unused(&self) -> bool {
         !self.is_stored() && self.waits.len() == 0 && !self.is_throttled
     }

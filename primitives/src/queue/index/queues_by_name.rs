@@ -79,7 +79,7 @@ impl QueuesByName {
             }
             self.idle.extend(idle_since.map(place));
         }
-        if queue.is_unused() && idle_since.is_none() {
+        if queue.is_unused() && idle_since.is_none() && queue.stopping == 0 {
             self.by_name.remove(name);
         }
     }

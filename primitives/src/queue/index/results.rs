@@ -1,11 +1,13 @@
-//! The index of retained jobs, by age and by queue.
+//! The index of retained jobs, by age and by queue. The finished batches count as one more queue.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
+    sync::Arc,
 };
 
+use bytes::Bytes;
 use conclave_core::{ids::Revision, keyspace::Record};
 
 use super::JobNumber;
@@ -28,6 +30,7 @@ pub(in crate::queue) struct Results {
     by_queue: BTreeSet<(QueueHash, AgeKey)>,
     sizes: BTreeMap<QueueHash, Size>,
     ranks: BTreeSet<Rank>,
+    batches: BTreeMap<AgeKey, Arc<str>>,
     bytes: u64,
 }
 
@@ -73,6 +76,31 @@ impl Results {
             it.oldest_first.remove(&age_key(record));
             it.by_queue.remove(&(queue, age_key(record)));
         });
+    }
+
+    pub(in crate::queue) fn insert_batch(&mut self, name: Arc<str>, record: &Record) {
+        let (owner, age_key) = (QueueHash::BATCHES, batch_age_key(record));
+        self.change(owner, record.bytes().cast_signed(), |it| {
+            it.by_queue.insert((owner, age_key));
+            it.batches.insert(age_key, name);
+        });
+    }
+
+    pub(in crate::queue) fn remove_batch(&mut self, record: &Record) {
+        let (owner, age_key) = (QueueHash::BATCHES, batch_age_key(record));
+        self.change(owner, -record.bytes().cast_signed(), |it| {
+            it.by_queue.remove(&(owner, age_key));
+            it.batches.remove(&age_key);
+        });
+    }
+
+    /// The key of a result's record.
+    pub(in crate::queue) fn key(&self, queue: QueueHash, age_key: AgeKey) -> Bytes {
+        if queue == QueueHash::BATCHES {
+            stored::finished_batch_key(&self.batches[&age_key])
+        } else {
+            stored::result_key(age_key.1)
+        }
     }
 
     /// Adds one record if `gain` is positive, and otherwise removes one.
@@ -132,6 +160,11 @@ impl Results {
         );
         self.ranks.range(lower).next_back().copied()
     }
+}
+
+fn batch_age_key(record: &Record) -> AgeKey {
+    let position = stored::finished_batch(record).position;
+    (record.mod_revision, position.into())
 }
 
 fn age_key(record: &Record) -> AgeKey {

@@ -18,9 +18,10 @@ pub(in crate::queue) const ROUND_ROBIN_MAX: usize = 32;
 
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::queue) struct Timers {
-    /// Those of waits and throttled queues.
+    /// Those of waits, throttled queues and stopping workers.
     pub(in crate::queue) of_workers: BTreeSet<(LogTime, Timer)>,
     pub(in crate::queue) results: BTreeSet<(LogTime, JobNumber)>,
+    pub(in crate::queue) finished_batches: BTreeSet<(LogTime, Arc<str>)>,
     /// By the wall clock.
     pub(in crate::queue) schedules: BTreeSet<(u64, String)>,
     jobs_by_log_time: ByQueue,
@@ -44,6 +45,10 @@ pub(in crate::queue) enum Timer {
     Schedule(Arc<str>),
     /// The record of one of this queue's groups is due.
     Group(Arc<str>),
+    /// The claim with this token gives up its place.
+    Stopping(Revision, JobNumber),
+    /// A finished batch is forgotten.
+    FinishedBatch(Arc<str>),
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -128,7 +133,7 @@ impl Timers {
             time_of(&self.results),
         );
         let of_others = earlier(time_of(&self.of_workers), time_of(&self.groups));
-        earlier(of_others, of_jobs)
+        earlier(earlier(of_others, of_jobs), time_of(&self.finished_batches))
     }
 
     #[inline]
@@ -168,7 +173,9 @@ impl Timers {
             .chain(self.of_workers.first().cloned());
         let groups = self.groups.iter().take(queues);
         let groups = groups.map(|(due, queue)| (*due, Timer::Group(Arc::clone(queue))));
-        let all = all.chain(result).chain(groups);
+        let batch = self.finished_batches.first();
+        let batch = batch.map(|(due, name)| (*due, Timer::FinishedBatch(Arc::clone(name))));
+        let all = all.chain(result).chain(groups).chain(batch);
         all.filter(move |(due, _)| *due <= now)
     }
 
@@ -186,7 +193,7 @@ fn time_of<T: Ord>(timers: &BTreeSet<(u64, T)>) -> Option<u64> {
     timers.first().map(|(due, _)| *due)
 }
 
-fn set<T: Ord>(timers: &mut BTreeSet<T>, timer: T, is_set: bool) {
+pub(super) fn set<T: Ord>(timers: &mut BTreeSet<T>, timer: T, is_set: bool) {
     if is_set {
         timers.insert(timer);
     } else {

@@ -13,12 +13,12 @@ use crate::{
     primitive::Read,
     queue::{
         Counts, Queues,
-        index::{Index, JobNumber, group::Group},
+        index::{Index, JobNumber, batches::BatchSeries, group::Group},
         stored,
     },
 };
 
-/// Queries a batch. Finds nothing once it has finished and released all jobs.
+/// Queries a batch. Finds nothing once it has finished, has released all jobs and is forgotten.
 #[derive(Clone, Debug)]
 pub struct BatchQuery(String);
 
@@ -73,9 +73,13 @@ impl Read<BatchQuery> for Queues {
 
 fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<BatchInfo> {
     let batch = index.batches.get(name);
-    let batch = batch.filter(|it| it.counts.sum() + it.waiter_count() > 0)?;
+    let batch = batch.filter(|it| it.counts.sum() + it.waiter_count() > 0);
+    let finished = view.records.get(&stored::finished_batch_key(name));
+    let finished = finished.and_then(|it| stored::finished_batch(it).batch);
+    let no_jobs = BatchSeries::default();
+    let batch = batch.or(finished.map(|_| &no_jobs))?;
     let record = view.records.get(&stored::batch_key(name));
-    let record = record.map(stored::batch).unwrap_or_default();
+    let record = record.map(stored::batch).or(finished).unwrap_or_default();
     Some(BatchInfo {
         counts: batch.counts,
         added: record.added,

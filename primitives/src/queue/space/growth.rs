@@ -24,6 +24,8 @@ pub(in crate::queue) struct Growth {
     /// The schedule that enqueues the jobs, and its run time.
     pub(in crate::queue) schedule: String,
     pub(in crate::queue) scheduled_ms: u64,
+    /// A timer enqueues them, so nobody would learn of a rejection.
+    pub(in crate::queue) is_unattended: bool,
     pub(super) by_queue: PerQueue<Arc<str>, Gain>,
     /// What all queues have gained in projected size.
     pub(super) projected: i64,

@@ -186,6 +186,7 @@ pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
             .iter()
             .map(|issuer| issuer_status(issuer, now_ms))
             .collect(),
+        disposable: settings.disposable,
         queue_disk: Some(context.queue_disk()),
         timestamps_ahead_ms: oracle::ahead_ms(context, now_ms),
         founded_beside_backups_ms: match now_ms.saturating_sub(founded_ms) {

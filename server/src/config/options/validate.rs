@@ -113,6 +113,7 @@ impl Options {
                 _ => BCRYPT_COST_DEFAULT,
             },
             jwt: self.jwt()?,
+            disposable: self.disposable,
             hold_upgrade: self.hold_upgrade,
             max_learners: self.max_learners,
             backups: self.backups.clone(),

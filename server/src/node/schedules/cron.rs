@@ -71,7 +71,8 @@ impl Calendar for CronLine {
     }
 }
 
-/// Returns the stored form of an expression, if it differs. Rejects steps larger than their range.
+/// Returns the stored form of an expression, if it differs. Rejects steps larger than their range, and
+/// weekdays whose meaning is unclear.
 pub(super) fn translate(line: &str) -> Result<Option<String>, String> {
     let written = Vec::from_iter(line.split_whitespace());
     let first = first_field(line);
@@ -86,6 +87,14 @@ pub(super) fn translate(line: &str) -> Result<Option<String>, String> {
     // If days or weekdays start with `*`, both must match; otherwise either may. A `+` before the
     // weekdays asks for both, and `stepped` may have read it as the sign of a number.
     let (days, weekdays) = (written[3 - first], written[5 - first]);
+    // Only Quartz and its likes have `?` and years. Some of them count from Sunday as 1, and others as 0.
+    let is_quartz = written.len() == 7 || written.len() == 6 && days == "?";
+    if is_quartz && weekdays.split(',').any(has_numbered_weekday) {
+        return Err(format!(
+            "Quartz counts Sunday as 1 and cron counts it as 0, so write `{weekdays}` with the names \
+             of weekdays, as in MON-FRI, FRI#3, or FRI#L for the last Friday"
+        ));
+    }
     let is_any = |field| matches!(field, "*" | "?");
     let has_star = days.starts_with('*') || weekdays.starts_with('*');
     let needs_both = weekdays.starts_with('+') || has_star && !is_any(days) && !is_any(weekdays);
@@ -93,6 +102,12 @@ pub(super) fn translate(line: &str) -> Result<Option<String>, String> {
         fields[5 - first].insert(0, '+');
     }
     Ok((fields != written).then(|| fields.join(" ")))
+}
+
+/// Whether a part of the weekdays has a number other than a step or the `3` of `FRI#3`.
+fn has_numbered_weekday(part: &str) -> bool {
+    let days = part.split(['/', '#']).next().unwrap_or_default();
+    days.contains(|it: char| it.is_ascii_digit())
 }
 
 /// Writes `5/15` as `5-59/15`.

@@ -1,6 +1,9 @@
 //! Converts jobs and queues between the API and the log.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    ops::Range,
+};
 
 use conclave_core::limits;
 use conclave_primitives::queue::{
@@ -18,6 +21,25 @@ use crate::{api::native::validate, node::status::Invalid};
 /// The longest period of a rate limit: a leap year. It covers any calendar period, and in
 /// nanoseconds stays far below the range of a `u64`.
 const RATE_PERIOD_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1_000;
+
+/// The longest delay. A Unix time in milliseconds, passed as a delay, is more than twice as long.
+const DELAY_MS_MAX: u64 = 20 * RATE_PERIOD_MS_MAX;
+/// Times in Unix seconds from 2001 on, which as milliseconds would lie in the early 1970s.
+const UNIX_SECONDS: Range<u64> = 1_000_000_000..100_000_000_000;
+/// The same times in microseconds start here, which as milliseconds is the year 33658.
+const UNIX_MICROSECONDS_MIN: u64 = UNIX_SECONDS.start * 1_000_000;
+
+/// Rejects a delay or a due time that was evidently meant as something else.
+pub(super) fn check_start(delay_ms: u64, due_ms: u64) -> Result<(), Invalid> {
+    let mistake = if delay_ms > DELAY_MS_MAX {
+        "delay_ms: must be at most 20 years; to run a job at a point in time, pass that as its due time"
+    } else if UNIX_SECONDS.contains(&due_ms) || due_ms >= UNIX_MICROSECONDS_MIN {
+        "due_ms: lies before 1974 or after the year 30000, so its unit is probably wrong"
+    } else {
+        return Ok(());
+    };
+    Err(Invalid::Argument(mistake))
+}
 
 pub(super) fn new_jobs(jobs: Vec<v1::NewJob>) -> Result<Vec<internal::NewJob>, Invalid> {
     if jobs.len() > limits::JOBS_TAKEN_MAX {
@@ -47,6 +69,7 @@ pub(super) fn new_job(job: v1::NewJob) -> Result<internal::NewJob, Invalid> {
         let both = "delay_ms, due_ms: only one may be set";
         return Err(Invalid::Argument(both));
     }
+    check_start(job.delay_ms, job.due_ms)?;
     if is_long(&job.group) || is_long(&job.key) {
         let long = "group, key: must be at most 1,024 bytes each";
         return Err(Invalid::Argument(long));
@@ -69,6 +92,8 @@ pub(super) fn new_job(job: v1::NewJob) -> Result<internal::NewJob, Invalid> {
         attempt_timeout_ms: job.attempt_timeout_ms,
         result_kept_ms: job.result_kept_ms,
         batch: job.batch,
+        // Without batches it means nothing, and so needs no apply version.
+        reject_unknown_batches: job.reject_unknown_batches && !job.after.is_empty(),
         after: job.after,
         replace: job.replace,
         attempts_max: job.attempts_max,
@@ -251,7 +276,7 @@ pub(super) fn policy(policy: v1::QueuePolicy) -> Result<internal::QueuePolicy, I
     if policy.jitter_percent() > 100 {
         return Err(Invalid::Argument("jitter_percent: must be at most 100"));
     }
-    check_rate_period(policy.rate_period_ms())?;
+    let rate_period_ms = rate_period(policy.rate_max, policy.rate_period_ms)?;
     Ok(internal::QueuePolicy {
         backoff_ms_max: policy.backoff_ms_max,
         jitter_percent: policy.jitter_percent,
@@ -259,26 +284,26 @@ pub(super) fn policy(policy: v1::QueuePolicy) -> Result<internal::QueuePolicy, I
         result_kept_ms: policy.result_kept_ms,
         concurrency_max: policy.concurrency_max,
         rate_max: policy.rate_max,
-        rate_period_ms: policy.rate_period_ms,
+        rate_period_ms,
         burst_max: policy.burst_max,
     })
 }
 
 pub(super) fn group_rate(rate: v1::GroupRate) -> Result<internal::GroupRate, Invalid> {
-    check_rate_period(rate.rate_period_ms())?;
     Ok(internal::GroupRate {
         rate_max: rate.rate_max,
-        rate_period_ms: rate.rate_period_ms,
+        rate_period_ms: rate_period(rate.rate_max, rate.rate_period_ms)?,
         burst_max: rate.burst_max,
     })
 }
 
-fn check_rate_period(period_ms: u64) -> Result<(), Invalid> {
-    if period_ms > RATE_PERIOD_MS_MAX {
+/// The period to store. A rate without one gets the default, and not the period of an earlier rate.
+fn rate_period(rate_max: Option<u32>, period_ms: Option<u64>) -> Result<Option<u64>, Invalid> {
+    if period_ms > Some(RATE_PERIOD_MS_MAX) {
         let long = "rate_period_ms: must be at most one year";
         return Err(Invalid::Argument(long));
     }
-    Ok(())
+    Ok(period_ms.or(rate_max.map(|_| 0)))
 }
 
 fn as_group_rate(rate: internal::GroupRate) -> v1::GroupRate {
@@ -365,6 +390,7 @@ pub(super) fn queue_info(queue: QueueInfo) -> v1::QueueInfo {
         group_rate: settings.group_rate.map(as_group_rate),
         paused_groups: obstacles.paused_groups,
         rate_limited_groups: obstacles.rate_limited_groups,
+        stopping: obstacles.stopping,
     }
 }
 
@@ -435,6 +461,7 @@ pub(super) fn schedule_info((name, schedule): (String, JobSchedule)) -> v1::Sche
     v1::ScheduleInfo {
         next_ms: schedule.dates.first().copied(),
         overflows: schedule.overflows,
+        waits_for_room: schedule.retry_ms != 0,
         schedule: Some(v1::ScheduleJobRequest {
             name,
             job: Some(v1::NewJob {
@@ -454,6 +481,7 @@ pub(super) fn schedule_info((name, schedule): (String, JobSchedule)) -> v1::Sche
                 replace: job.replace,
                 attempts_max: job.attempts_max,
                 even_if_failed: job.even_if_failed,
+                reject_unknown_batches: job.reject_unknown_batches,
             }),
             cron,
             zone: schedule.zone,

@@ -17,7 +17,9 @@ use conclave_proto::{
 
 use super::{
     NOBODY, TOO_MANY, UNEXPECTED_RESPONSE, ask, bodies,
-    convert::{batch_progress, group_rate, job_info, ordering, policy, queue_info, settings},
+    convert::{
+        batch_progress, check_start, group_rate, job_info, ordering, policy, queue_info, settings,
+    },
     execute, jobs, numbers,
 };
 use crate::{
@@ -70,6 +72,7 @@ pub(crate) async fn reschedule(
     context: &ServiceContext,
     request: v1::RescheduleJobsRequest,
 ) -> Result<v1::RescheduleJobsResponse, ApiError> {
+    check_start(request.delay_ms, request.due_ms)?;
     let reschedule = Command::Reschedule(QueueReschedule {
         numbers: few(request.numbers)?,
         delay_ms: request.delay_ms,

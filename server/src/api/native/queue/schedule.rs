@@ -62,6 +62,7 @@ pub(crate) async fn schedule(
     let command = Command::Schedule(QueueSchedule {
         name: name.clone(),
         schedule: Some(schedule),
+        queue: String::new(),
     });
     let (header, _) = execute(context, NOBODY, command).await?;
     let next_ms = stored(context, &name).await.and_then(|stored| {
@@ -88,9 +89,13 @@ pub(crate) async fn unschedule(
     request: v1::UnscheduleJobRequest,
 ) -> Result<v1::UnscheduleJobResponse, ApiError> {
     validate::lock_name(&request.name)?;
+    if !request.queue.is_empty() {
+        validate::lock_name(&request.queue)?;
+    }
     let unschedule = Command::Schedule(QueueSchedule {
         name: request.name,
         schedule: None,
+        queue: request.queue,
     });
     let (header, _) = execute(context, NOBODY, unschedule).await?;
     Ok(v1::UnscheduleJobResponse { header })

@@ -36,13 +36,14 @@ pub(crate) async fn wait(
     let seen = seen.remove(0);
     let outcome = outcome(&seen);
     let (finished, error) = seen.map(|it| (it.finished, it.error)).unwrap_or_default();
-    let is_gone = outcome == Outcome::Done && is_kept && finished.is_none();
+    let is_gone = outcome == Outcome::Done && finished.is_none();
     let finished = finished.unwrap_or_default();
     Ok(v1::WaitJobResponse {
         header,
         outcome: outcome.into(),
         result: finished.result,
-        result_dropped: finished.result_dropped || is_gone,
+        result_dropped: finished.result_dropped || is_gone && is_kept,
+        result_not_kept: is_gone && !is_kept,
         error: if outcome == Outcome::Dead {
             error
         } else {
