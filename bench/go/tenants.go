@@ -65,10 +65,10 @@ func benchTenants(arguments []string) {
 // groups drains a backlog under a group rate, then corrects that rate while all groups wait, and deletes the queue.
 func (b tenantBench) groups(groups, jobs int) {
 	queue := b.client.Queue("hooks")
-	setRate := func(jobs uint32, period time.Duration) {
-		must(queue.SetGroupRate(b.ctx, &pb.GroupRate{RateMax: &jobs, RatePeriodMs: new(uint64(period.Milliseconds()))}))
+	setRate := func(jobs int, period time.Duration) {
+		must(queue.Configure(b.ctx, conclave.QueueOptions{GroupRate: &jobs, GroupRatePeriod: &period}))
 	}
-	must(queue.SetOrdering(b.ctx, &pb.QueueOrdering{Fair: new(true)}))
+	must(queue.Configure(b.ctx, conclave.QueueOptions{Fair: new(true)}))
 	setRate(50, time.Second)
 	for first := 0; first < jobs; first += 1000 {
 		batch := make([]conclave.NewJob, min(jobs-first, 1000))

@@ -46,6 +46,8 @@ func (a *attempt) run() {
 	if w.stopped.Err() != nil || a.ctx.Err() != nil {
 		if s.claims.remove(a.claim) {
 			w.note(job, job.release())
+		} else {
+			job.confirmStop()
 		}
 		s.chores.add(-1)
 		w.settle(job)
@@ -93,8 +95,8 @@ type ending int
 const (
 	endingDone ending = iota
 	endingFailed
-	endingRequeued // The worker stopped the handler, so its failure uses no attempt.
-	endingLost     // The claim has ended, so there is nothing to report.
+	endingRequeued // The worker stopped the handler, so even a nil error does not show that it has finished.
+	endingLost     // The claim has ended, so there is only the stop to confirm.
 )
 
 // endingOf decides from a handler's verdict and the cause of its context, each of which may be nil.
@@ -102,10 +104,10 @@ func endingOf(failure *verdict, ended error) ending {
 	switch {
 	case isClaimOver(ended):
 		return endingLost
-	case failure == nil:
-		return endingDone
 	case ended != nil:
 		return endingRequeued
+	case failure == nil:
+		return endingDone
 	}
 	return endingFailed
 }

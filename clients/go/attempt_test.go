@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"conclave.example/conclave"
-	pb "conclave.example/conclave/conclavepb"
 )
 
 // fragile is an error whose methods panic if it is nil.
@@ -24,7 +23,7 @@ func TestJobFailsAndIsLoggedHoweverItsHandlerEnds(t *testing.T) {
 	ctx, name := begin(t)
 	client, log := logging(t, shared.Config)
 	q := client.Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{AttemptsMax: new(uint32(1))}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Attempts: new(1)}))
 	endings := map[string]func() error{
 		"out of paper":                 func() error { return errors.New("out of paper") },
 		"a nil *conclave_test.fragile": func() error { return (*fragile)(nil) },
@@ -78,16 +77,14 @@ func TestHandlerThatOutlivesTheStopTimeoutKeepsItsClaimAndReportsLate(t *testing
 		}
 		return nil
 	}, conclave.StopTimeout(0), conclave.Concurrency(3))
-	var last uint64
 	for _, body := range []string{"hang", "fail", "succeed"} {
-		last = put(t, ctx, q, body)
+		put(t, ctx, q, body)
 		receive(t, started)
 	}
 	ok(t, receive(t, spawn(stop)))
 	equal(t, must(q.Info(ctx))(t).Claimed, 3)
 	close(proceed)
-	must(q.Result(ctx, last))(t)
-	eventually(t, func() bool { return must(q.Info(ctx))(t).Ready == 1 })
+	eventually(t, func() bool { return must(q.Info(ctx))(t).Ready == 2 })
 	ok(t, client.Close())
 	equal(t, must(shared.Client(t).Queue(name).Info(ctx))(t).Claimed, 0)
 }
@@ -174,7 +171,7 @@ func TestResultIsKeptIfRetentionIsSetWhileTheJobRuns(t *testing.T) {
 	number := must(q.Put(ctx, conclave.NewJob{}))(t)
 	work(t, ctx, q, func(ctx context.Context, job *conclave.Job) error {
 		job.SetResult([]byte("receipt"))
-		return q.Configure(ctx, nil, &pb.QueuePolicy{ResultKeptMs: new(uint64(60_000))})
+		return q.Configure(ctx, conclave.QueueOptions{KeepResult: new(time.Minute)})
 	})
 	equal(t, string(must(q.Result(ctx, number))(t)), "receipt")
 }

@@ -43,7 +43,7 @@ func (b Barrier) Wait(ctx context.Context) (Passage, error) {
 	if len(b.party) > partyBytesMax {
 		return Passage{}, newError(ErrInvalid, "the party's name has more than %d bytes", partyBytesMax)
 	}
-	s, err := b.scope.session(ctx)
+	s, err := b.scope.sessionToWrite(ctx)
 	if err != nil {
 		return Passage{}, err
 	}

@@ -8,8 +8,8 @@ import (
 
 // BatchProgress counts the jobs of a batch; see [NewJob.Batch].
 type BatchProgress struct {
-	// Finished means that the batch has no unfinished job, or never had one. Its jobs are then not
-	// counted, and the next job with its name begins a new batch.
+	// Finished means that the batch has no unfinished job, or never had one. A finished batch keeps its
+	// counts for an hour, and jobs that join it continue them until it has released a job that awaited it.
 	Finished bool
 	// Total is the sum of the other five. Cancelled jobs count as finished. A dead job keeps the
 	// batch unfinished until it is redriven or deleted.

@@ -25,6 +25,8 @@ type caller struct {
 	timeout time.Duration
 	// isRead: the request changes nothing. isOnce: it is not safe to apply twice.
 	isRead, isOnce bool
+	// obeysBlocks: the call is refused under a lost grant. The writes of a session check that themselves.
+	obeysBlocks bool
 	// waits: the response may take any time, so the call follows the client to another member.
 	waits bool
 	// isMultiplexed: the call may use a channel, where it continues if its caller leaves.
@@ -41,7 +43,7 @@ type caller struct {
 }
 
 func (c *Client) idempotent() caller {
-	return caller{client: c, life: c.life, timeout: c.config.Timeout}
+	return caller{client: c, life: c.life, timeout: c.config.Timeout, obeysBlocks: true}
 }
 
 // control is for the calls that keep a session alive or end it.
@@ -54,7 +56,7 @@ func (c *Client) reading() caller {
 }
 
 func (c *Client) once() caller {
-	return caller{client: c, life: c.life, timeout: c.config.Timeout, isOnce: true}
+	return caller{client: c, life: c.life, timeout: c.config.Timeout, isOnce: true, obeysBlocks: true}
 }
 
 // polling is for long polls, which outlast outages.
@@ -103,6 +105,11 @@ func (r *retries) giveUp(sent time.Time, failure *Error) bool {
 
 // Invoke sends a request until a member responds to it.
 func (c caller) Invoke(outer context.Context, method string, request, response any, _ ...grpc.CallOption) error {
+	if c.obeysBlocks {
+		if err := checkBlocks(outer); err != nil {
+			return err
+		}
+	}
 	ctx, cancel := within(outer, c.life)
 	defer cancel(nil)
 	retries := c.client.retries(c.timeout)

@@ -11,7 +11,6 @@ import (
 	"testing"
 
 	"conclave.example/conclave"
-	pb "conclave.example/conclave/conclavepb"
 )
 
 // caused is an error whose text lacks that of its cause.
@@ -81,7 +80,7 @@ func TestFailedAttemptRecordsItsPlaceAndCauses(t *testing.T) {
 		{`the handler panicked: assignment to entry in nil map` + place, func() error { map[int]int(nil)[0]++; return nil }},
 	}
 	q := shared.Client(t).Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{AttemptsMax: new(uint32(1))}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Attempts: new(1)}))
 	work(t, ctx, q, func(_ context.Context, job *conclave.Job) error { return endings[job.Body[0]].end() })
 	for i, ending := range endings {
 		dead, _ := errors.AsType[*conclave.Error](errOf(q.Result(ctx, put(t, ctx, q, string(rune(i))))))
@@ -108,7 +107,7 @@ func TestJobFailsAlthoughTheLoggerPanics(t *testing.T) {
 	config := shared.Config
 	config.Logger = slog.New(brokenLog{})
 	q := connect(t, config).Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{AttemptsMax: new(uint32(1))}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Attempts: new(1)}))
 	work(t, ctx, q, func(context.Context, *conclave.Job) error { return jam("jam") })
 	contains(t, errOf(q.Result(ctx, put(t, ctx, q, ""))), "JOB_DEAD: the handler panicked: jam")
 }

@@ -97,7 +97,6 @@ func Connect(config Config) (*Client, error) {
 		login:          newLogin(&config, tokenFile),
 		sessions:       map[*Session]struct{}{},
 	}
-	c.checkDuration("Config.Timeout", config.Timeout)
 	c.oracle, c.obstacles = &oracle{client: c}, newObstacles(c)
 	c.middleware.Store(&middleware{})
 	c.scope, c.close = scope{client: c}, sync.OnceValue(c.shutDown)
@@ -164,6 +163,7 @@ func (c *Client) openShared() *opening {
 
 // Conn returns a connection for the unary calls of package conclavepb that have no method here,
 // such as listings. It logs in and fails over, and never repeats a request that may have applied.
+// It takes each call for a write; see [DespiteLoss].
 func (c *Client) Conn() grpc.ClientConnInterface { return c.once() }
 
 // track registers a session for Close, and reports whether the client is still open.
@@ -197,6 +197,14 @@ func (sc scope) session(ctx context.Context) (*Session, error) {
 		return sc.fixed, nil
 	}
 	return sc.client.Session(ctx)
+}
+
+// sessionToWrite is session for a call that changes something.
+func (sc scope) sessionToWrite(ctx context.Context) (*Session, error) {
+	if err := checkBlocks(ctx); err != nil {
+		return nil, err
+	}
+	return sc.session(ctx)
 }
 
 // transientReasons are rejections that need no change to the program or its permissions.

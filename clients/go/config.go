@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"conclave.example/conclave/internal/stepping"
 )
 
 // Config describes how to reach a cluster.
@@ -32,10 +34,19 @@ type Config struct {
 	// Logger receives long waits, and failures that no call can return; the default is [slog.Default].
 	// If its handler panics, the record is dropped.
 	Logger *slog.Logger
+
+	// isOfTest: conclavetest has started the cluster, so no program with a namespace shares it.
+	isOfTest bool
 }
+
+func init() { stepping.MarkAsTest = func(c *Config) { c.isOfTest = true } }
 
 // complete validates the configuration and fills in defaults. Endpoints become HOST:PORT.
 func (c *Config) complete() error {
+	// Ignoring it would take other locks than the programs that honor it.
+	if os.Getenv("CONCLAVE_NAMESPACE") != "" && !c.isOfTest {
+		return newError(ErrInvalid, "CONCLAVE_NAMESPACE is set, but the Go client has no namespaces; unset it and use full names")
+	}
 	if len(c.Endpoints) == 0 {
 		if err := c.readEnvironment(); err != nil {
 			return err
@@ -51,14 +62,10 @@ func (c *Config) complete() error {
 	}
 	c.Timeout = cmp.Or(c.Timeout, 10*time.Second)
 	c.Logger = slog.New(shielded{cmp.Or(c.Logger, slog.Default()).Handler()})
-	return c.parseEndpoints()
+	return cmp.Or(checkUnit("Config.Timeout", c.Timeout), checkUnit("Config.Session.TTL", c.Session.TTL), c.parseEndpoints())
 }
 
 func (c *Config) readEnvironment() (err error) {
-	// Ignoring it would take other locks than the programs that honor it.
-	if os.Getenv("CONCLAVE_NAMESPACE") != "" {
-		return newError(ErrInvalid, "CONCLAVE_NAMESPACE is set, but the Go client has no namespaces")
-	}
 	c.Endpoints = strings.Split(cmp.Or(os.Getenv("CONCLAVE_ENDPOINTS"), "127.0.0.1:2379"), ",")
 	if c.User == "" && c.Token == "" {
 		user, password, _ := strings.Cut(os.Getenv("CONCLAVE_USER"), ":")

@@ -25,3 +25,12 @@ func TestLongHostNameLeavesRoomForTheProcessID(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestNamespaceIsRefusedWithAndWithoutEndpoints(t *testing.T) {
+	t.Setenv("CONCLAVE_NAMESPACE", "shop/")
+	for _, endpoints := range [][]string{nil, {"127.0.0.1:1"}} {
+		if _, err := Connect(Config{Endpoints: endpoints}); err == nil || !strings.Contains(err.Error(), "CONCLAVE_NAMESPACE") {
+			t.Errorf("%v: got the error %v", endpoints, err)
+		}
+	}
+}

@@ -70,7 +70,7 @@ func TestDrainSparesJobsThatEndedAfterItsSearch(t *testing.T) {
 func TestDrainWaitsForAShortRateLimit(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
-	ok(t, q.Configure(ctx, nil, &pb.QueuePolicy{RateMax: new(uint32(5))}))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Rate: new(5)}))
 	putMany(t, ctx, q, conclave.NewJob{}, conclave.NewJob{}, conclave.NewJob{Delay: time.Hour})
 	drains(t, ctx, q, succeed, 3, 0, 0, 0)
 }
@@ -80,18 +80,17 @@ func TestDrainDoesNotWaitForAPauseOrALongRateLimit(t *testing.T) {
 	q := shared.Client(t).Queue(name)
 	drains(t, ctx, q, succeed, 0, 0, 0, 0)
 	putMany(t, ctx, q, conclave.NewJob{}, conclave.NewJob{Delay: time.Hour})
-	ok(t, q.Configure(ctx, &pb.QueueSettings{Paused: new(true)}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Paused: new(true)}))
 	drains(t, ctx, q, succeed, 0, 0, 0, 2)
 	equal(t, must(q.Info(ctx))(t).Delayed, 1)
-	hourly := &pb.QueuePolicy{RateMax: new(uint32(1)), RatePeriodMs: new(uint64(3_600_000))}
-	ok(t, q.Configure(ctx, &pb.QueueSettings{Paused: new(false)}, hourly))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Paused: new(false), Rate: new(1), RatePeriod: new(time.Hour)}))
 	drains(t, ctx, q, succeed, 1, 0, 0, 1)
 }
 
 func TestDrainGivesUpOnEndlessJobs(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{JobsMax: new(uint64(2))}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{MaxJobs: new(2)}))
 	put(t, ctx, q, "")
 	enqueue := func(jobs int) conclave.Handler {
 		return func(_ context.Context, job *conclave.Job) error {
@@ -124,4 +123,19 @@ func TestDrainEndsAHandlerWithItsClaimOrItsContext(t *testing.T) {
 		<-ctx.Done()
 		return ctx.Err()
 	})), context.Canceled)
+}
+
+func TestDrainRefusesARealCluster(t *testing.T) {
+	ctx, name := begin(t)
+	client, g := gated(t)
+	g.status.Store(&pb.StatusResponse{Version: "0.2.0", ApplyVersion: 11})
+	q := client.Queue(name)
+	put(t, ctx, q, "")
+	is(t, errOf(conclavetest.Drain(ctx, q, succeed)), conclavetest.ErrRealCluster)
+	equal(t, must(conclavetest.Drain(ctx, q, succeed, conclavetest.AllowRealCluster()))(t).Completed, 1)
+}
+
+func TestClusterOfATestIgnoresTheNamespace(t *testing.T) {
+	t.Setenv("CONCLAVE_NAMESPACE", "shop/")
+	shared.Client(t)
 }

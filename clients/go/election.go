@@ -58,8 +58,9 @@ func (e Election) PreemptAfter(wait time.Duration) Election {
 func (e Election) Campaign(ctx context.Context, value []byte) (*Leadership, error) {
 	if e.preemptAfter < 0 {
 		return nil, newError(ErrInvalid, "the wait before a preemption is negative")
+	} else if err := checkUnit("PreemptAfter", e.preemptAfter); err != nil {
+		return nil, err
 	}
-	e.scope.client.checkDuration("PreemptAfter", e.preemptAfter)
 	defer e.scope.client.obstacles.watch(e.name)()
 	g, err := e.scope.contend(ctx, subject{kind: kindElection, name: e.name}, func(r request, g *grant) error {
 		response, err := e.send(ctx, r, g.owner, value)
@@ -91,7 +92,8 @@ func (e Election) send(ctx context.Context, r request, owner string, value []byt
 // error. When ctx ends, it waits for serve, resigns and returns nil.
 //
 // A request to step down does not end the context; see [Leadership.UntilStepDown]. Lead waits for
-// serve, logs its error if it has one, resigns and campaigns again.
+// serve, logs its error if it has one, resigns and campaigns again. After a loss, writes with the context
+// fail; see [DespiteLoss].
 func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Context, *Leadership) error) error {
 	if serve == nil {
 		return newError(ErrInvalid, "Lead needs a function")
@@ -103,7 +105,7 @@ func (e Election) Lead(ctx context.Context, value []byte, serve func(context.Con
 			switch {
 			case ctx.Err() != nil && (errors.Is(err, ctx.Err()) || errors.Is(err, ErrAskedToStepDown)):
 				return nil
-			case l.isLost() || e.wasDeposed(ctx, l, err):
+			case l.isLost():
 				err = l.explainLoss(err)
 			case ctx.Err() != nil || !l.wasAskedToStepDown():
 				return err
@@ -132,7 +134,9 @@ func (e Election) serveTerm(ctx context.Context, l *Leadership, serve func(conte
 	err, _ := l.during(ctx, func(held context.Context) error {
 		defer l.stepDownWith(ctx)()
 		err := serve(held, l)
-		hasFailed = err != nil
+		if hasFailed = err != nil; errors.Is(err, ErrNotHolder) {
+			l.verify(held)
+		}
 		return err
 	}, func(ctx context.Context) error {
 		return l.resign(ctx, hasFailed && e.priority != 0 && ctx.Err() == nil && !l.IsSteppingDown())
@@ -149,9 +153,13 @@ func (l *Leadership) explainLoss(served error) error {
 	return fmt.Errorf("%w; the function failed: %w", cause, served)
 }
 
-// wasDeposed detects a loss that serve noticed through a guard before its event arrived.
-func (e Election) wasDeposed(ctx context.Context, l *Leadership, served error) bool {
-	return errors.Is(served, ErrNotHolder) && errors.Is(l.Resign(ctx), ErrNotHolder)
+// verify detects a loss that a guard has revealed before its event arrived. The resignation would not, since it
+// succeeds for a leader that was forced out.
+func (l *Leadership) verify(ctx context.Context) {
+	conn := caller{client: l.session.client, life: l.life, isRead: true}
+	if response, err := pb.NewLockClient(conn).Check(ctx, &pb.CheckRequest{Name: l.name, Token: l.token}); err == nil && !response.Held {
+		l.end(newError(ErrNotHolder, "term %d of %q is over", l.token, l.name))
+	}
 }
 
 // Leader returns the current leader, or nil if there is none. It is linearizable.

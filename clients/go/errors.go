@@ -28,6 +28,14 @@ const (
 	ErrLoginNeeded      Reason = "LOGIN_NEEDED"
 	// ErrDependencyCycle means that jobs could wait for each other. The metadata names the "batch".
 	ErrDependencyCycle Reason = "DEPENDENCY_CYCLE"
+	// ErrKeyOfDeadJob means that a dead job, the metadata's "job", has the key of a put. Redrive or cancel that job, or
+	// use [NewJob.Replace]. It also matches [ErrInvalid].
+	ErrKeyOfDeadJob Reason = "KEY_OF_DEAD_JOB"
+	// ErrUnknownBatch means that a job awaits the metadata's "batch", which has no jobs; see [NewJob.AllowEmpty]. It
+	// also matches [ErrInvalid].
+	ErrUnknownBatch Reason = "UNKNOWN_BATCH"
+	// ErrNameInUse means that a schedule of the metadata's "queue" has that name.
+	ErrNameInUse Reason = "NAME_IN_USE"
 	// ErrNotTransferable means that the election has no leader, or one that cannot be asked to step down.
 	ErrNotTransferable Reason = "NOT_TRANSFERABLE"
 	// ErrNoSuccessor means that a transfer has no target, or an ambiguous or blocked one, or that
@@ -73,8 +81,8 @@ const (
 	ErrJobCancelled Reason = "JOB_CANCELLED"
 	// ErrJobNotFound means that the job never existed, or has finished and is not retained.
 	ErrJobNotFound Reason = "JOB_NOT_FOUND"
-	// ErrResultDropped means that the job is done, but its result was too large, could not be
-	// encoded, or is gone.
+	// ErrResultDropped means that the job is done, but it had no KeepResult, or its result was too large,
+	// could not be encoded unchanged, or is gone.
 	ErrResultDropped Reason = "RESULT_DROPPED"
 )
 
@@ -149,7 +157,8 @@ func (e *Error) Is(target error) bool {
 	case ErrInterrupted:
 		return e.cause != nil
 	case ErrInvalid:
-		return strings.HasPrefix(string(e.Reason), "INVALID_") || e.Reason == ErrTooLarge
+		return strings.HasPrefix(string(e.Reason), "INVALID_") ||
+			e.Reason == ErrTooLarge || e.Reason == ErrKeyOfDeadJob || e.Reason == ErrUnknownBatch
 	}
 	return target == e.Reason
 }

@@ -26,6 +26,8 @@ type gate struct {
 	pins atomic.Int64
 	// reviewFinish, if set, gets each Finish first, and may reject it. Channels are then refused.
 	reviewFinish atomic.Pointer[func(*pb.FinishJobsRequest) error]
+	// status, if set, replaces the member's. Channels are then refused.
+	status atomic.Pointer[pb.StatusResponse]
 }
 
 // gated returns a client behind a gate, which repeats no slow attempt.
@@ -45,7 +47,8 @@ func gated(t *testing.T) (*conclave.Client, *gate) {
 }
 
 func (g *gate) lacks(method string) bool {
-	return method == pb.Session_Watch_FullMethodName || g.reviewFinish.Load() != nil && method == pb.Channel_Connect_FullMethodName
+	interferes := g.reviewFinish.Load() != nil || g.status.Load() != nil
+	return method == pb.Session_Watch_FullMethodName || interferes && method == pb.Channel_Connect_FullMethodName
 }
 
 func (g *gate) review(method string, request *emptypb.Empty) error {
@@ -71,7 +74,9 @@ func (g *gate) forward(_ any, stream grpc.ServerStream) error {
 	} else if err := g.real.Invoke(stream.Context(), method, &request, &response); err != nil {
 		return err
 	}
-	if method == pb.SafePoint_Pin_FullMethodName {
+	if fake := g.status.Load(); fake != nil && method == pb.Cluster_Status_FullMethodName {
+		return stream.SendMsg(fake)
+	} else if method == pb.SafePoint_Pin_FullMethodName {
 		g.pins.Add(1)
 	} else if method == pb.Oracle_Get_FullMethodName && g.toHold.Add(-1) >= 0 {
 		opened := make(chan struct{})

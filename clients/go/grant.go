@@ -25,6 +25,7 @@ type grant struct {
 	token, revision uint64
 	life            context.Context
 	end             context.CancelCauseFunc
+	block           *block
 	// steppingDown is a child of life. Only leaderships have it.
 	steppingDown context.Context
 	stepDown     context.CancelCauseFunc
@@ -42,6 +43,9 @@ func (g *grant) Token() uint64 { return g.token }
 // Context returns a context that ends when the grant is lost or given up; [context.Cause] tells
 // why. It does not depend on the context of the call that acquired the grant. Pass a lock's context
 // to nested Lock calls, so that the cluster can report a deadlock; see WithLock.
+//
+// From a loss until the holder unlocks or resigns, writes with this context or one that is derived from it
+// fail with the loss; see [DespiteLoss]. So they do if the grant was acquired inside one that is lost.
 func (g *grant) Context() context.Context { return g.life }
 
 // Guard returns a guard that passes only while this grant is held exclusively.
@@ -78,7 +82,7 @@ func (c unnested) Value(key any) any {
 
 // contend waits for a grant. call fills in its token and revision.
 func (sc scope) contend(ctx context.Context, wanted subject, call func(request, *grant) error) (*grant, error) {
-	s, err := sc.session(ctx)
+	s, err := sc.sessionToWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +91,7 @@ func (sc scope) contend(ctx context.Context, wanted subject, call func(request, 
 
 // try is like contend, but does not wait.
 func (sc scope) try(ctx context.Context, wanted subject, call func(request, *grant) error) (*grant, error) {
-	s, err := sc.session(ctx)
+	s, err := sc.sessionToWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -125,7 +129,7 @@ func (r request) contend(ctx context.Context, wanted subject, call func(request,
 		r.finish(err)
 		return nil, err
 	}
-	g.begin(wanted.kind)
+	g.begin(ctx, wanted.kind)
 	s.mu.Lock()
 	s.grants.add(g)
 	s.mu.Unlock()
@@ -133,14 +137,21 @@ func (r request) contend(ctx context.Context, wanted subject, call func(request,
 	return g, nil
 }
 
-// begin creates the contexts of a grant that was made.
-func (g *grant) begin(kind string) {
+// begin creates the contexts of a grant that was made. ctx is the one with which it was asked for.
+func (g *grant) begin(ctx context.Context, kind string) {
 	s := g.session
 	life, end := context.WithCancelCause(s.life)
-	g.life, g.end = &checked{context.WithValue(life, holderKey{s}, g), s.checkDeadline}, end
+	g.block = &block{name: g.name, life: &checked{life, s.checkDeadline}}
+	held := context.WithValue(context.WithValue(life, holderKey{s}, g), blocksKey{}, g.block.inside(ctx))
+	g.life, g.end = &checked{held, s.checkDeadline}, end
 	if kind == kindElection {
 		g.steppingDown, g.stepDown = context.WithCancelCause(life)
 	}
+}
+
+// enclose returns a child of ctx for the function that runs under the grant.
+func (g *grant) enclose(ctx context.Context) (context.Context, context.CancelCauseFunc) {
+	return within(context.WithValue(ctx, blocksKey{}, g.block.inside(ctx)), g.life)
 }
 
 func (g *grant) cancel(r request) error {
@@ -168,10 +179,11 @@ func (g *grant) release(ctx context.Context, call func(request) error) error {
 		s := g.session
 		s.checkDeadline()
 		g.giveUp()
+		g.block.isOver.Store(true)
 		s.mu.Lock()
 		s.grants.remove(g)
 		s.mu.Unlock()
-		// A lost grant is released too: that ends its lock-delay and frees the rest of its set.
+		// A lost grant is released too: its successor waits for that, and so does the rest of its set.
 		g.released = s.client.background(func() error {
 			r, err := s.begin(context.Background(), laneReleases)
 			if err == nil {
@@ -190,7 +202,7 @@ func (g *grant) release(ctx context.Context, call func(request) error) error {
 // during runs work with a context that also ends with the grant, and releases the grant afterwards,
 // even after a panic.
 func (g *grant) during(ctx context.Context, work func(context.Context) error, release func(context.Context) error) (worked, released error) {
-	held, cancel := within(context.WithValue(ctx, holderKey{g.session}, g), g.life)
+	held, cancel := g.enclose(context.WithValue(ctx, holderKey{g.session}, g))
 	defer func() {
 		cancel(nil)
 		released = release(ctx)

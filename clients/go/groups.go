@@ -15,18 +15,6 @@ import (
 // groupsMax is the cluster's limit for the groups in one response.
 const groupsMax = 1000
 
-// SetGroupRate limits how fast the jobs of each group start, unless the group has a rate from [Queue.LimitGroup].
-// It changes the fields that are set, also for jobs that already wait, and a RateMax of 0 removes the limit.
-//
-// Turning it on can fail with [ErrQueueFull].
-func (q Queue) SetGroupRate(ctx context.Context, rate *pb.GroupRate) error {
-	if err := q.rejectGuard("SetGroupRate"); err != nil {
-		return err
-	}
-	_, err := pb.NewQueueClient(q.scope.client.once()).SetPolicy(ctx, &pb.SetQueuePolicyRequest{Queue: q.name, GroupRate: rate})
-	return err
-}
-
 // PauseGroup keeps a group from starting jobs until [Queue.ResumeGroup]. It still accepts puts, and its running
 // jobs go on. The group need not have jobs. A pause needs space, so it can fail with [ErrQueueFull].
 func (q Queue) PauseGroup(ctx context.Context, group string) error {
@@ -39,7 +27,7 @@ func (q Queue) PauseGroupFor(ctx context.Context, group string, d time.Duration)
 	if d < 0 {
 		return newError(ErrInvalid, "the time of a pause is negative: %v", d)
 	}
-	q.scope.client.checkDuration("PauseGroupFor", d)
+	q.scope.client.noteDelay("PauseGroupFor", d)
 	request := &pb.ConfigureGroupRequest{Group: group, Paused: new(true), PauseMs: new(millis(d))}
 	return q.configureGroup(ctx, "PauseGroupFor", request)
 }
@@ -49,8 +37,8 @@ func (q Queue) ResumeGroup(ctx context.Context, group string) error {
 	return q.configureGroup(ctx, "ResumeGroup", &pb.ConfigureGroupRequest{Group: group, Paused: new(false)})
 }
 
-// LimitGroup gives a group its own rate or concurrency, in place of those of [Queue.SetGroupRate] and
-// [Queue.SetOrdering]. They also apply to jobs that already wait. What is nil is unchanged, and a RateMax or
+// LimitGroup gives a group its own rate or concurrency, in place of those of [QueueOptions].
+// They also apply to jobs that already wait. What is nil is unchanged, and a RateMax or
 // concurrency of 0 removes that limit. A period or burst is kept only while the group has its own RateMax.
 // A limit needs space, so it can fail with [ErrQueueFull].
 func (q Queue) LimitGroup(ctx context.Context, group string, rate *pb.GroupRate, concurrency *uint32) error {

@@ -41,7 +41,7 @@ func runOnce(t *testing.T, ctx context.Context, q conclave.Queue, verdict error)
 func TestEachGroupHasItsRate(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
-	ok(t, q.SetGroupRate(ctx, hourly(1)))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{GroupRate: new(1), GroupRatePeriod: new(time.Hour)}))
 	ok(t, q.LimitGroup(ctx, "b", hourly(2), new(uint32(4))))
 	numbers := putMany(t, ctx, q, append(inGroups("aabbb"), conclave.NewJob{Group: "c", Delay: time.Hour})...)
 	drains(t, ctx, q, succeed, 4, 0, 0, 2) // The slow groups do not keep it from skipping the delay.
@@ -102,7 +102,7 @@ func TestBadCallsForGroupsChangeNothing(t *testing.T) {
 	guarded := q.Guarded(conclave.Guard{Name: name, Token: 1})
 	for _, err := range []error{
 		q.PauseGroup(ctx, ""), q.PauseGroupFor(ctx, "a", -time.Second), errOf(q.Group(ctx, "")),
-		errOf(q.Groups(ctx, 0)), errOf(q.Groups(ctx, 1001)), guarded.PauseGroup(ctx, "a"), guarded.SetGroupRate(ctx, hourly(1)),
+		errOf(q.Groups(ctx, 0)), errOf(q.Groups(ctx, 1001)), guarded.PauseGroup(ctx, "a"),
 	} {
 		is(t, err, conclave.ErrInvalid)
 	}
@@ -112,7 +112,7 @@ func TestBadCallsForGroupsChangeNothing(t *testing.T) {
 func TestSnoozeGroupPausesOnlyThatGroup(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
-	ok(t, q.SetUnordered(ctx, true))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Unordered: new(true)}))
 	numbers := putMany(t, ctx, q, inGroups("aab")...)
 	runOnce(t, ctx, q, conclave.SnoozeGroup(time.Hour))
 	for _, number := range numbers[:2] {

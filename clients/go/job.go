@@ -2,6 +2,7 @@ package conclave
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"time"
 
@@ -25,11 +26,11 @@ type Job struct {
 	Batch string
 	// ScheduledFor is the run time for which a schedule enqueued the job; otherwise zero.
 	ScheduledFor time.Time
-	// Awaited has the outcomes of the batches in [NewJob.After], sorted by name. A batch that had
-	// finished before the job was enqueued is absent.
+	// Awaited has the outcomes of the batches in [NewJob.After], sorted by name. A batch that was
+	// unknown when the job was enqueued is absent; see [NewJob.AllowEmpty].
 	Awaited []BatchOutcome
 	// LastAttempt means that the job is dead if this run fails. It can be true in several runs, after a
-	// snooze or a lost worker, and a job can die without its handler. So read it only to handle an error.
+	// snooze or a stop, and a job can die without its handler. So read it only to handle an error.
 	LastAttempt bool
 	// Snoozes counts the job's snoozes with a delay since it was enqueued, redriven or replaced, and
 	// EnqueuedAt is by the cluster's clock. It is zero if the cluster has not recorded it.
@@ -116,9 +117,12 @@ func Permanent(err error) error {
 }
 
 // RetryAfter wraps a handler's error so that the job is retried after delay instead of its backoff.
+// A delay above 20 years is rejected: the backoff applies, and the job's error says so.
 func RetryAfter(delay time.Duration, err error) error {
 	if err == nil {
 		return nil
+	} else if rejection := checkDelay("RetryAfter", delay); rejection != nil {
+		return fmt.Errorf("%w; the handler's error: %w", rejection, err)
 	}
 	return &verdict{error: err, delay: &delay}
 }

@@ -1,6 +1,7 @@
 package conclave
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -11,7 +12,8 @@ import (
 const atLeastMax = 24 * time.Hour
 
 // Lock is the grant of one or more locks. It is held until its context ends, which can happen
-// before it is returned. Call Unlock even after a loss: the rest of a set stays blocked until then.
+// before it is returned. Call Unlock once the work has stopped, even after a loss: the successor
+// of a forced release waits for that, and so does the rest of a set.
 type Lock struct{ *grant }
 
 // LockOption changes how a lock is requested.
@@ -44,7 +46,7 @@ func (r *lockRequest) validate() error {
 	case r.atLeast > 0 && !r.isMutex():
 		return newError(ErrInvalid, "a minimum hold needs one exclusive lock")
 	}
-	return nil
+	return cmp.Or(checkUnit("LockDelay", r.delay), checkUnit("AtLeast", r.atLeast))
 }
 
 // Shared lets other shared holders hold the lock at the same time.
@@ -88,7 +90,8 @@ func (sc scope) TryLock(ctx context.Context, name string, options ...LockOption)
 }
 
 // WithLock runs work while it holds a lock. The context of work ends with ctx, or when the lock is
-// lost. The error includes a loss even if work did not notice it.
+// lost, and writes with it then fail with the loss; see [DespiteLoss]. The error includes a loss even if
+// work did not notice it.
 //
 // For the deadlock report, all locks that are acquired with that context belong to one party. If work
 // starts goroutines that contend with each other, give their Lock calls ctx instead, or else their
@@ -120,8 +123,6 @@ func (sc scope) acquire(ctx context.Context, name string, options []LockOption, 
 			option(&wanted)
 		}
 	}
-	sc.client.checkDuration("LockDelay", wanted.delay)
-	sc.client.checkDuration("AtLeast", wanted.atLeast)
 	if err := wanted.validate(); err != nil {
 		return nil, err
 	} else if wanted.atLeast > 0 {
@@ -164,7 +165,7 @@ func (l *Lock) Unlock(ctx context.Context) error {
 			Name: l.name, SessionId: l.session.id, Owner: l.owner, Token: l.token, Entry: l.entry, Number: r.number,
 		})
 		if response.GetLost() {
-			return newError(ErrNotHolder, "one of the locks was lost; the others are now released")
+			return newError(ErrNotHolder, "the grant had been lost; what it still blocked is now released")
 		}
 		return err
 	})
@@ -190,7 +191,8 @@ func (c *Client) IsHeld(ctx context.Context, name string, token uint64) (bool, e
 }
 
 // ForceRelease takes a lock or leadership from its holder, which is told the reason. A token of 0
-// means the only holder, whichever it is.
+// means the only holder, whichever it is. The token is stale at once, but a successor waits until the holder
+// has stopped, for at most its TTL or 30 s.
 func (c *Client) ForceRelease(ctx context.Context, name string, token uint64, reason string) error {
 	request := &pb.ForceReleaseRequest{Name: name, Token: token, Reason: reason}
 	_, err := pb.NewLockClient(c.once()).ForceRelease(ctx, request)

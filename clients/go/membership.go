@@ -123,7 +123,7 @@ func (m *membership) drain() {
 
 func (m *membership) leave(lane lane, isDrain bool) error {
 	s := m.session
-	_, err := executeIn(context.Background(), s.scope, lane, func(r request) (*pb.LeaveSlotsResponse, error) {
+	_, err := executeIn(context.Background(), s, lane, func(r request) (*pb.LeaveSlotsResponse, error) {
 		// Acknowledging all finished requests keeps an interrupted join from applying after this.
 		r.prepare = func(*Error) {
 			s.mu.Lock()
@@ -168,7 +168,7 @@ func (m *membership) accept(g *grant) {
 	if err != nil {
 		return
 	}
-	g.begin(kindElection)
+	g.begin(m.serving, kindElection)
 	m.session.grants.add(g)
 	slot := &Slot{&Leadership{g}, index}
 	if m.isDraining {
@@ -206,7 +206,7 @@ func (m *membership) serve(slot *Slot) {
 		m.session.client.config.Logger.Warn("conclave: the earlier work on a slot still runs; giving it up", "slot", slot.name)
 		return
 	}
-	ctx, cancel := within(m.serving, slot.life)
+	ctx, cancel := slot.enclose(m.serving)
 	defer cancel(nil)
 	defer slot.stepDownWith(m.serving)()
 	if ctx.Err() != nil || slot.IsSteppingDown() {

@@ -85,7 +85,7 @@ func (m *merger[Item, Response]) submit(ctx context.Context, queue string, item 
 			return p.response, p.index, p.err
 		}
 	}
-	response, err = executeIn(ctx, m.session.scope, m.lane, func(r request) (Response, error) {
+	response, err = executeIn(ctx, m.session, m.lane, func(r request) (Response, error) {
 		r.onSent = onSent
 		return m.send(ctx, r, queue, []Item{item})
 	})
@@ -204,7 +204,7 @@ func (m *merger[Item, Response]) sendMerged(ctx context.Context, queue string, p
 	for i, p := range parts {
 		items[i] = p.item
 	}
-	return executeIn(ctx, m.session.scope, m.lane, func(r request) (Response, error) {
+	return executeIn(ctx, m.session, m.lane, func(r request) (Response, error) {
 		r.onSent = func() {
 			for _, p := range parts {
 				if p.onSent != nil {

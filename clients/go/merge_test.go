@@ -172,7 +172,7 @@ func TestOnlySmallPutsWithoutAGroupGather(t *testing.T) {
 func TestFullQueueTakesTheMergedPutsThatFit(t *testing.T) {
 	s := newStalled(t)
 	const room = 3
-	ok(t, s.direct.Configure(s.ctx, &pb.QueueSettings{JobsMax: new(uint64(conclave.MergedCallsMax + room))}, nil))
+	ok(t, s.direct.Configure(s.ctx, conclave.QueueOptions{MaxJobs: new(conclave.MergedCallsMax + room)}))
 	s.stallPuts(s.ctx)
 	puts := s.gather(s.ctx, indexedJobs(10)...)
 	s.proxy.cut()

@@ -14,7 +14,7 @@ type Middleware func(next Handler) Handler
 // each, or an error. It must not modify their bodies and headers, which are the caller's.
 type PutFunc func(ctx context.Context, jobs []NewJob) ([]uint64, error)
 
-// PutMiddleware wraps a call of [Queue.Put] or [Queue.PutAll], with all its retries. It does not see
+// PutMiddleware wraps a call of [Queue.Put], [Queue.PutAll] or [Queue.Submit], with all its retries. It does not see
 // schedules, or the jobs of [Job.Then].
 type PutMiddleware func(next PutFunc) PutFunc
 
@@ -70,16 +70,18 @@ func (m *middleware) wrapHandler(handler Handler) Handler {
 	}
 }
 
-// put enqueues jobs through the middleware.
-func (m *middleware) put(ctx context.Context, q Queue, jobs []NewJob) ([]uint64, error) {
-	if len(m.puts) == 0 {
-		return q.put(ctx, jobs)
+// putThroughMiddleware lets put enqueue jobs, inside the client's middleware.
+func (q Queue) putThroughMiddleware(ctx context.Context, jobs []NewJob, put PutFunc) ([]uint64, error) {
+	m := q.scope.client.middleware.Load()
+	if len(jobs) == 0 {
+		return nil, nil
+	} else if len(m.puts) == 0 {
+		return put(ctx, jobs)
 	}
 	named := slices.Clone(jobs)
 	for i := range named {
 		named[i].Queue = cmp.Or(named[i].Queue, q.name)
 	}
-	put := PutFunc(q.put)
 	for _, wrap := range slices.Backward(m.puts) {
 		if put = wrap(put); put == nil {
 			return nil, newError(ErrInvalid, "a middleware returned no function")

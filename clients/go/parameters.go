@@ -7,14 +7,20 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 )
 
 // errUnknownArgument matches the error for an argument that a newer release of the task may have.
 var errUnknownArgument = errors.New("unknown argument")
 
-// parameters holds the type of each named argument of a task, or is nil if the names are not fixed.
-// Left to itself, encoding/json would accept a name in any case, and null for any type.
-type parameters map[string]reflect.Type
+// parameters has the named arguments of a task, or is nil if the names are not fixed. Left to itself, encoding/json
+// would accept a name in any case, take null for any type, and make a missing argument zero.
+type parameters map[string]*parameter
+
+type parameter struct {
+	reflect.Type
+	isOptional bool
+}
 
 func parametersOf(args reflect.Type) parameters {
 	if args = pointee(args); args.Kind() != reflect.Struct || decodesItself(args) {
@@ -22,9 +28,20 @@ func parametersOf(args reflect.Type) parameters {
 	}
 	p := parameters{}
 	for name, field := range layoutOf(args).named {
-		p[name] = field.Type
+		p[name] = &parameter{field.Type, isOptional(args, field)}
 	}
 	return p
+}
+
+// isOptional reports whether a field is a pointer, or may be left out by the encoder.
+func isOptional(args reflect.Type, field reflect.StructField) bool {
+	for depth := range field.Index {
+		if args.FieldByIndex(field.Index[:depth+1]).Type.Kind() == reflect.Pointer { // It may be embedded in one.
+			return true
+		}
+	}
+	options := strings.Split(field.Tag.Get("json"), ",")[1:]
+	return slices.Contains(options, "omitempty") || slices.Contains(options, "omitzero")
 }
 
 // decode fills args from a valid JSON value. Only top-level names must be known, as in the other clients.
@@ -50,8 +67,13 @@ func (p parameters) check(given map[string]json.RawMessage) error {
 		}
 	}
 	for _, name := range names {
-		if wanted := p[name]; isNull(given[name]) && !holdsNull(wanted) {
+		if wanted := p[name].Type; isNull(given[name]) && !holdsNull(wanted) {
 			return fmt.Errorf("argument %q is null, but its type is %v", name, wanted)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(p)) {
+		if given[name] == nil && !p[name].isOptional {
+			return fmt.Errorf("argument %q is missing; if it is optional, make its field a pointer, or add omitzero to its tag", name)
 		}
 	}
 	return nil

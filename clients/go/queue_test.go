@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"conclave.example/conclave"
-	pb "conclave.example/conclave/conclavepb"
 )
 
 // work runs a worker until the test ends, or until stop, which returns the worker's error.
@@ -31,7 +30,7 @@ func put(t *testing.T, ctx context.Context, q conclave.Queue, body string) uint6
 func TestHandlerOutcomes(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{BackoffMs: new(uint64(1)), AttemptsMax: new(uint32(2))}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Backoff: new(time.Millisecond), Attempts: new(2)}))
 	var snoozed bool
 	work(t, ctx, q, func(_ context.Context, job *conclave.Job) error {
 		job.SetResult(fmt.Append(nil, "attempt ", job.Attempt))
@@ -104,7 +103,7 @@ func TestHandlerLearnsWhyItsClaimEnded(t *testing.T) {
 	ctx, name := begin(t)
 	client := shared.Client(t)
 	q := client.Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{AttemptsMax: new(uint32(1))}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Attempts: new(1)}))
 	contexts := make(chan context.Context, 8)
 	stop := work(t, ctx, q, blocked(contexts), conclave.StopTimeout(0))
 
@@ -180,7 +179,7 @@ func TestJobThatComesStraightBackKeepsItsNewClaim(t *testing.T) {
 func TestStoppedWorkerClaimsNothing(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{AttemptsMax: new(uint32(1))}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Attempts: new(1)}))
 	stop := work(t, ctx, q, func(context.Context, *conclave.Job) error { return nil })
 	eventually(t, func() bool { return must(q.Info(ctx))(t).Waiting == 1 })
 	ok(t, stop())
@@ -205,7 +204,7 @@ func TestGuardedWorkerStopsWhenItsGuardFails(t *testing.T) {
 	ctx, name := begin(t)
 	client := shared.Client(t)
 	q := client.Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{AttemptsMax: new(uint32(1))}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Attempts: new(1)}))
 	must(q.PutAll(ctx, make([]conclave.NewJob, 3)...))(t)
 	lock := must(client.Lock(ctx, name))(t)
 	err := q.Guarded(lock.Guard()).Work(ctx, func(ctx context.Context, _ *conclave.Job) error { return lock.Unlock(ctx) })
@@ -234,11 +233,10 @@ func TestGuardedQueueMakesNoUnguardedChange(t *testing.T) {
 	number := put(t, ctx, q, "")
 	guarded := q.Guarded(conclave.Guard{Name: name, Token: 1})
 	is(t, errOf(guarded.Cancel(ctx, number)), conclave.ErrInvalid)
-	is(t, guarded.Configure(ctx, &pb.QueueSettings{Paused: new(true)}, nil), conclave.ErrInvalid)
+	is(t, guarded.Configure(ctx, conclave.QueueOptions{Paused: new(true)}), conclave.ErrInvalid)
 	is(t, errOf(guarded.Schedule(ctx, conclave.Schedule{Name: name, Every: time.Hour})), conclave.ErrInvalid)
 	is(t, errOf(guarded.CancelMatching(ctx, conclave.DeadOnly())), conclave.ErrInvalid)
 	is(t, errOf(guarded.RedriveMatching(ctx, conclave.DeadOnly())), conclave.ErrInvalid)
-	is(t, guarded.SetUnordered(ctx, true), conclave.ErrInvalid)
 	is(t, guarded.Unschedule(ctx, name), conclave.ErrInvalid)
 	equal(t, must(q.Info(ctx))(t).Ready, 1)
 }

@@ -35,7 +35,7 @@ func (j *Job) ack() *pb.JobResult {
 // completeWith completes the job in a request of its own, with its guard and the jobs that follow it.
 func (j *Job) completeWith(jobs []*pb.NewJob, ack *pb.JobResult) error {
 	ctx, traced := context.Background(), j.trace.addTo(jobs)
-	return j.outcome(executeIn(ctx, j.queue.scope, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
+	return j.outcome(executeIn(ctx, j.queue.scope.fixed, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
 		return sendTraced(traced, jobs, func(jobs []*pb.NewJob) (*pb.FinishJobsResponse, error) {
 			finish := finishOf(ack)
 			finish.Jobs, finish.Guard = jobs, j.queue.guard
@@ -72,17 +72,32 @@ func newAckMerger(s *Session) *merger[*pb.JobResult, *pb.FinishJobsResponse] {
 	return newMerger(s, laneReleases, send, func(ack *pb.JobResult) *pb.JobResult { return &pb.JobResult{Claim: ack.Claim} })
 }
 
+// confirmStop tells the cluster that no handler runs for a claim that has ended, which frees its place in its group and
+// under its queue's concurrency. If that fails, the place is freed after the TTL. The end of a session needs no word.
+func (j *Job) confirmStop() {
+	if s := j.queue.scope.fixed; s.life.Err() == nil {
+		_, _, _ = s.stops.submit(context.Background(), j.queue.name, j.claim, 0, j.freeSlot)
+	}
+}
+
+func newStopMerger(s *Session) *merger[*pb.JobClaim, *pb.FinishJobsResponse] {
+	send := func(ctx context.Context, r request, _ string, claims []*pb.JobClaim) (*pb.FinishJobsResponse, error) {
+		return sendFinish(ctx, r, &pb.FinishJobsRequest{Releases: claims})
+	}
+	return newMerger(s, laneReleases, send, func(claim *pb.JobClaim) *pb.JobClaim { return claim })
+}
+
 func (j *Job) fail(v *verdict) error {
 	if v.isForGroup {
-		j.queue.scope.client.checkDuration("SnoozeGroup", *v.delay)
+		j.queue.scope.client.noteDelay("SnoozeGroup", *v.delay)
 		return j.snoozeGroup(v.effectiveDelay())
 	} else if v.isSnoozed {
-		j.queue.scope.client.checkDuration("Snooze", *v.delay)
+		j.queue.scope.client.noteDelay("Snooze", *v.delay)
 		return j.snooze(*v.delay)
 	}
 	nack := &pb.JobNack{Claim: j.claim, Error: v.text, Dead: v.isDead}
 	if v.delay != nil {
-		j.queue.scope.client.checkDuration("RetryAfter", *v.delay)
+		j.queue.scope.client.noteDelay("RetryAfter", *v.delay)
 		nack.DelayMs = new(millis(*v.delay))
 	}
 	return j.reportUnfinished(&pb.FinishJobsRequest{Nacks: []*pb.JobNack{nack}})
@@ -108,7 +123,7 @@ func (j *Job) reportUnfinished(finish *pb.FinishJobsRequest) error {
 
 // report sends an update of the claim in a request of its own.
 func (j *Job) report(ctx context.Context, finish *pb.FinishJobsRequest) error {
-	return j.outcome(executeIn(ctx, j.queue.scope, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
+	return j.outcome(executeIn(ctx, j.queue.scope.fixed, laneReleases, func(r request) (*pb.FinishJobsResponse, error) {
 		response, err := sendFinish(ctx, r, finish)
 		r.client.noteDroppedProgress(response)
 		return response, err
@@ -125,6 +140,9 @@ func (j *Job) outcome(response *pb.FinishJobsResponse, err error) error {
 }
 
 func sendFinish(ctx context.Context, r request, finish *pb.FinishJobsRequest) (*pb.FinishJobsResponse, error) {
+	if err := r.checkSupport(ctx, finish.Jobs); err != nil {
+		return nil, err
+	}
 	finish.SessionId, finish.Number = r.session.id, r.number
 	return pb.NewQueueClient(r).Finish(ctx, finish)
 }

@@ -128,16 +128,16 @@ func (r request) withdraw() error {
 	return err
 }
 
-// execute makes a call that applies at most once, however often it is retried.
+// execute makes a write that applies at most once, however often it is retried.
 func execute[T any](ctx context.Context, sc scope, call func(request) (T, error)) (response T, err error) {
-	return executeIn(ctx, sc, laneCalls, call)
-}
-
-func executeIn[T any](ctx context.Context, sc scope, lane lane, call func(request) (T, error)) (response T, err error) {
-	s, err := sc.session(ctx)
+	s, err := sc.sessionToWrite(ctx)
 	if err != nil {
 		return response, err
 	}
+	return executeIn(ctx, s, laneCalls, call)
+}
+
+func executeIn[T any](ctx context.Context, s *Session, lane lane, call func(request) (T, error)) (response T, err error) {
 	r, err := s.begin(ctx, lane)
 	if err != nil {
 		return response, err

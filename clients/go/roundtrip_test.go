@@ -1,113 +1,122 @@
 package conclave_test
 
 import (
+	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/big"
+	"net"
 	"net/netip"
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"conclave.example/conclave"
+	pb "conclave.example/conclave/conclavepb"
+	"conclave.example/conclave/conclavetest"
 )
 
-func errOfJob[Args any](args Args) error {
-	return errOf(conclave.NewTask[Args, none]("t", "q").Strict().Job(args))
+// argument has one argument of any type.
+type argument[T any] struct{ V T }
+
+// isDamaged checks that only a lenient task sends the value, and that the error of another has this text.
+func isDamaged[T any](t *testing.T, value T, want string) {
+	t.Helper()
+	task := conclave.NewTask[argument[T], none]("t", "q")
+	err := errOf(task.Job(argument[T]{value}))
+	is(t, err, conclave.ErrInvalid)
+	contains(t, err, want, "Lenient()")
+	must(task.Lenient().Job(argument[T]{value}))(t)
+	is(t, errOf(task.Lenient().Strict().Job(argument[T]{value})), conclave.ErrInvalid)
 }
 
-// oneWay encodes as something that it cannot be decoded from.
-type oneWay struct{ N int }
+// price encodes as something that decodes, without an error, as zero.
+type price struct{ cents int }
 
-func (oneWay) MarshalJSON() ([]byte, error) { return []byte(`"one way"`), nil }
-
-func TestStrictTaskRejectsArgumentsThatWouldNotArrive(t *testing.T) {
-	for want, err := range map[string]error{
-		"To has a string that is not UTF-8":    errOfJob(map[string][]*letter{"a": {{To: "é"[:1]}}}),
-		"an argument has a string that is not": errOfJob(map[string]int{"\xff": 1}),
-		"struct { to string } has no exported": errOfJob(struct{ to string }{"ann"}),
-		"errors.errorString has no exported":   errOfJob(map[string]any{"cause": errors.New("lost")}),
-		"big.Int has no exported field":        errOfJob(map[string]big.Int{"a": *big.NewInt(1)}),
-	} {
-		is(t, err, conclave.ErrInvalid)
-		contains(t, err, want)
-	}
-}
-
-func TestArgumentsThatLoseDataAreSentWithOneWarning(t *testing.T) {
-	type link struct {
-		Next *alwaysZero `json:",omitzero"`
-	}
-	cycle := &alwaysZero{}
-	cycle.Next = cycle
-	for want, value := range map[string]any{
-		`"Zo\ufffd"`: "Zoé"[:3], `{"\ufffd":1}`: map[string]int{"\xff": 1}, `[{}]`: []error{errors.New("lost")}, `{}`: link{cycle},
-	} {
-		ctx, name := beginAlone(t)
-		client, log := logging(t, shared.Config)
-		for range 2 {
-			task := conclave.NewTask[map[string]any, none](name, name)
-			must(task.Enqueue(ctx, client, map[string]any{"V": value}))(t)
-		}
-		equal(t, log.count("level=WARN"), 1)
-		for job, err := range client.Queue(name).Find(ctx) {
-			ok(t, err)
-			equal(t, string(job.Job.Body), `{"task":"`+name+`","args":{"V":`+want+`}}`)
-		}
-	}
-}
+func (p price) MarshalJSON() ([]byte, error) { return json.Marshal(map[string]int{"cents": p.cents}) }
 
 // alwaysZero hides a cycle from the encoder.
-type alwaysZero struct{ Next *alwaysZero }
+type alwaysZero struct {
+	Next *alwaysZero `json:",omitzero"`
+}
 
 func (*alwaysZero) IsZero() bool { return true }
 
+func TestArgumentsThatWouldNotArriveAreRejected(t *testing.T) {
+	type money struct {
+		Currency string
+		cents    int
+	}
+	type payment struct {
+		time.Time
+		Cents int
+	}
+	type amount struct{ *big.Int } // Its UnmarshalJSON panics.
+	cycle := &alwaysZero{}
+	cycle.Next = cycle
+	isDamaged(t, map[string][]*letter{"a": {{To: "é"[:1]}}}, "To has a string that is not UTF-8")
+	isDamaged(t, map[string]int{"\xff": 1}, "not UTF-8")
+	isDamaged(t, money{"EUR", 1999}, "the field cents of")
+	isDamaged(t, map[string]big.Int{"a": *big.NewInt(1)}, "of big.Int has a value")
+	isDamaged(t, payment{time.Now(), 1999}, "the field Cents of")
+	isDamaged(t, price{1999}, "does not decode from its own JSON")
+	isDamaged(t, amount{big.NewInt(3)}, "did not return")
+	isDamaged(t, cycle, "nested too deeply")
+	isDamaged[fmt.Stringer](t, time.Nanosecond, "do not decode into their own type")
+	for _, untyped := range []any{errors.New("lost"), letter{}, time.Now(), []byte{1}, map[int]int{7: 100}, []any{&letter{}}} {
+		isDamaged(t, untyped, "in an interface")
+	}
+}
+
 func TestArgumentsThatArriveAreAccepted(t *testing.T) {
-	ok(t, errOfJob(struct {
+	type arguments struct {
 		Sent    time.Time
+		Day     struct{ time.Time }
 		Sum     big.Int
 		Address netip.Addr
+		IP      net.IP
 		Bytes   []byte
+		ByID    map[int]int
+		Plain   any
+		Message *pb.Guard
 		Absent  fmt.Stringer
 		Unset   struct{ hidden int }
 		Skipped string `json:"-"`
-	}{Sent: time.Now(), Sum: *big.NewInt(1), Address: netip.IPv6Loopback(), Bytes: []byte{0xff}, Skipped: "\xff"}))
+		cache   int    `json:"-"`
+	}
+	message := &pb.Guard{Name: "db"}
+	must(proto.Marshal(message))(t) // That sets its unexported fields.
+	must(conclave.NewTask[arguments, none]("t", "q").Job(arguments{
+		Sent: time.Now(), Day: struct{ time.Time }{time.Now()}, Sum: *big.NewInt(1), Address: netip.IPv6Loopback(),
+		IP: net.IP{10, 0, 0, 1}, Bytes: []byte{0xff}, ByID: map[int]int{7: 100}, Message: message, Skipped: "\xff", cache: 1,
+		Plain: map[string]any{"a": []string{"b"}, "n": 1.5, "raw": json.RawMessage("{}"), "none": nil},
+	}))(t)
 }
 
-// sentAs checks the JSON of the argument V, and that two jobs cause one warning.
-func sentAs[Args any](t *testing.T, args Args, want string) {
-	ctx, name := begin(t)
-	client, log := logging(t, shared.Config)
-	task := conclave.NewTask[Args, none]("t", name)
-	for range 2 {
-		must(task.Enqueue(ctx, client, args))(t)
+func TestOnlyALenientTaskKeepsADamagedResult(t *testing.T) {
+	task := conclave.NewTask[none, price]("t", "q")
+	run := func(task conclave.Task[none, price]) conclavetest.Outcome {
+		route := task.Handle(func(context.Context, *conclave.Job, none) (price, error) { return price{1999}, nil })
+		return conclavetest.NewAttempt(must(task.Job(none{}))(t)).Run(t.Context(), conclave.Router(route))
 	}
-	equal(t, log.count("do not decode"), 1)
-	equal(t, string(must(task.Job(args))(t).Body), `{"task":"t","args":{"V":`+want+`}}`)
+	equal(t, run(task).IsResultDropped, true)
+	equal(t, string(run(task.Lenient()).Result), `{"cents":1999}`)
 }
 
-func TestArgumentsForAnotherTypeAreSentWithAWarning(t *testing.T) {
-	type amount struct{ *big.Int } // Its UnmarshalJSON panics.
-	type base struct{ V int }
-	t.Run("interface", func(t *testing.T) { sentAs(t, struct{ V fmt.Stringer }{time.Nanosecond}, `1`) })
-	t.Run("marshaler", func(t *testing.T) { sentAs(t, struct{ V oneWay }{}, `"one way"`) })
-	t.Run("embedded", func(t *testing.T) { sentAs(t, struct{ *base }{&base{2}}, `2`) })
-	t.Run("panic", func(t *testing.T) { sentAs(t, struct{ V amount }{amount{big.NewInt(3)}}, `3`) })
-}
-
-func TestFieldThatIsNotSentIsLoggedOnce(t *testing.T) {
-	ctx, name := begin(t)
-	type order struct {
-		Item  string
-		cache int `json:"-"`
-		count int
+func TestOnlyAnOptionalArgumentMayBeMissing(t *testing.T) {
+	type Extra struct{ Embedded int }
+	type arguments struct {
+		*Extra
+		Pointer *int
+		Empty   int `json:"empty,omitempty"`
+		Zero    int `json:",omitzero"`
+		Items   []int
 	}
-	client, log := logging(t, shared.Config)
-	task := conclave.NewTask[order, none]("order", name)
-	must(task.Enqueue(ctx, client, order{Item: "ink", cache: 1}))(t)
-	equal(t, log.count("is not sent"), 0)
-	for range 2 {
-		must(task.Enqueue(ctx, client, order{Item: "ink", count: 1}))(t)
+	router := conclave.Router(conclave.NewTask[arguments, arguments]("t", "q").Handle(echo))
+	for args, want := range map[string]conclavetest.State{`{"Items": []}`: conclavetest.Done, `{}`: conclavetest.Dead} {
+		job := conclave.NewJob{Body: []byte(`{"task": "t", "args": ` + args + `}`)}
+		equal(t, conclavetest.NewAttempt(job).Run(t.Context(), router).State, want)
 	}
-	equal(t, log.count("field=conclave_test.order.count"), 1)
-	equal(t, log.count("do not decode"), 0)
 }

@@ -58,13 +58,15 @@ func (sp SafePoint) Check(ctx context.Context, start Timestamp) error {
 // has ended. Another call with that id renews or moves the hold. It fails with [ErrTimestampTooOld] if
 // the safe point has passed the timestamp already.
 func (sp SafePoint) Hold(ctx context.Context, id string, at Timestamp, ttl time.Duration) error {
-	sp.scope.client.checkDuration("the ttl of SafePoint.Hold", ttl)
+	if err := checkUnit("the ttl of SafePoint.Hold", ttl); err != nil {
+		return err
+	}
 	_, err := execute(ctx, sp.scope, func(r request) (*pb.HoldSafePointResponse, error) {
 		return pb.NewSafePointClient(r).Hold(ctx, &pb.HoldSafePointRequest{
 			Name: sp.name, SessionId: r.session.id, Number: r.number, Id: id, At: uint64(at), TtlMs: millis(ttl),
 		})
 	})
-	return withUnitHint(err, "the ttl", ttl)
+	return err
 }
 
 // Release ends a hold, and reports whether it existed.
@@ -82,8 +84,9 @@ func (sp SafePoint) Release(ctx context.Context, id string) (bool, error) {
 func (sp SafePoint) Advance(ctx context.Context, keep time.Duration) (Timestamp, error) {
 	if keep < 0 {
 		return 0, newError(ErrInvalid, "the time to keep is negative")
+	} else if err := checkUnit("the keep of SafePoint.Advance", keep); err != nil {
+		return 0, err
 	}
-	sp.scope.client.checkDuration("the keep of SafePoint.Advance", keep)
 	request := &pb.AdvanceSafePointRequest{Name: sp.name, KeepMs: millis(keep)}
 	response, err := pb.NewSafePointClient(sp.scope.client.idempotent()).Advance(ctx, request)
 	return Timestamp(response.GetSafePoint()), err

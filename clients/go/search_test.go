@@ -120,7 +120,7 @@ func TestNoMatchStartsBecauseItsBlockerIsCancelled(t *testing.T) {
 	ctx, name := begin(t)
 	q, body := shared.Client(t).Queue(name), []byte("match")
 	early, late := name+"-early", name+"-late"
-	ok(t, q.SetOrdering(ctx, &pb.QueueOrdering{HaltOnDead: new(true)}))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{HaltOnDead: new(true)}))
 	// Blockers are both older and newer than the jobs that they hold, so no order by age is safe.
 	opener := must(q.Put(ctx, conclave.NewJob{Batch: late, Delay: time.Hour}))(t)
 	numbers := putMany(t, ctx, q, slices.Concat(

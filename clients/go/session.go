@@ -47,7 +47,10 @@ type Session struct {
 	claims   claims
 	puts     *merger[mergedJob, *pb.PutJobsResponse]
 	acks     *merger[*pb.JobResult, *pb.FinishJobsResponse]
+	stops    *merger[*pb.JobClaim, *pb.FinishJobsResponse]
 	progress *progressSender
+	// isOn020: the cluster has shown that its upgrade to 0.2.0 is finished.
+	isOn020 atomic.Bool
 	// failedRenewal is the most telling failure since a renewal was confirmed.
 	failedRenewal atomic.Pointer[Error]
 
@@ -75,6 +78,8 @@ func (c *Client) NewSession(ctx context.Context, options SessionOptions) (*Sessi
 func (c *Client) newSession(ctx context.Context, conn caller, options SessionOptions) (*Session, error) {
 	if options.TTL < 0 {
 		return nil, newError("INVALID_TTL", "the TTL is negative")
+	} else if err := checkUnit("SessionOptions.TTL", options.TTL); err != nil {
+		return nil, err
 	} else if c.isClosed() {
 		return nil, errClosed()
 	}
@@ -82,13 +87,12 @@ func (c *Client) newSession(ctx context.Context, conn caller, options SessionOpt
 		host, _ := os.Hostname()
 		options.Name = processName(cmp.Or(host, "unknown"), os.Getpid())
 	}
-	c.checkDuration("SessionOptions.TTL", options.TTL)
 	s, sent, err := openSession(ctx, conn, options)
 	if err != nil {
-		return nil, withUnitHint(err, "SessionOptions.TTL", options.TTL)
+		return nil, err
 	}
 	s.scope, s.room, s.pins = scope{client: c, fixed: s}, newRoom(), map[string]*pin{}
-	s.puts, s.acks, s.progress = newPutMerger(s), newAckMerger(s), &progressSender{session: s}
+	s.puts, s.acks, s.stops, s.progress = newPutMerger(s), newAckMerger(s), newStopMerger(s), &progressSender{session: s}
 	s.confirm(sent)
 	afterlife, end := context.WithCancelCause(c.life)
 	life, retire := context.WithCancelCause(afterlife)

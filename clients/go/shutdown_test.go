@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"conclave.example/conclave"
-	pb "conclave.example/conclave/conclavepb"
 )
 
 // remote is a client behind a proxy, whose timeouts do not end during a test. Its queue gives a job
@@ -23,7 +22,7 @@ func newRemote(t *testing.T, ctx context.Context, name string) remote {
 	p, direct := startProxy(t), shared.Client(t).Queue(name)
 	p.config.Session.TTL, p.config.Timeout = 10*testTimeout, 2*testTimeout
 	client, log := logging(t, p.config)
-	ok(t, direct.Configure(ctx, &pb.QueueSettings{AttemptsMax: new(uint32(1))}, nil))
+	ok(t, direct.Configure(ctx, conclave.QueueOptions{Attempts: new(1)}))
 	return remote{p, client, log, client.Queue(name), direct}
 }
 

@@ -52,7 +52,8 @@ func (sc scope) Slots(name string, count int) Slots { return Slots{sc, name, cou
 // up to 1 KiB, is proclaimed in each. It also identifies the process, so give each its own.
 //
 // work must return once its slot is stepping down (see [Leadership.UntilStepDown]), since the slot
-// moves only then. Its context ends with ctx, or when the slot is lost. If it returns or panics
+// moves only then. Its context ends with ctx, or when the slot is lost, after which writes with it fail; see
+// [DespiteLoss]. If it returns or panics
 // earlier, that is logged, and the slot is given up after a second, which may bench the value. Calls for
 // one index never overlap: a new grant is given up if the earlier call still runs a second later.
 //
@@ -125,7 +126,7 @@ func (s Slots) election(index int) (Election, error) {
 // It fails with [ErrInvalid] if the value is unknown, [ErrNoSuccessor] if no other member could take the
 // slots, and [ErrTransferFailed] if the value is resumed meanwhile.
 func (s Slots) Drain(ctx context.Context, value []byte) error {
-	conn := caller{client: s.scope.client, life: s.scope.client.life, waits: true}
+	conn := caller{client: s.scope.client, life: s.scope.client.life, waits: true, obeysBlocks: true}
 	_, err := pb.NewSlotsClient(conn).Drain(ctx, &pb.DrainSlotsRequest{Name: s.name, Value: value})
 	return err
 }

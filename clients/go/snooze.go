@@ -20,9 +20,12 @@ const (
 )
 
 // Snooze returns an error with which a handler has its job run again after delay, without using an
-// attempt. A negative delay counts as 1 ms. A delay of zero is not counted in [Job.Snoozes].
+// attempt. A negative delay counts as 1 ms. A delay of zero is not counted in [Job.Snoozes]. One above
+// 20 years gives an [ErrInvalid] instead, which fails the attempt.
 func Snooze(delay time.Duration) error {
-	if delay < 0 {
+	if err := checkDelay("Snooze", delay); err != nil {
+		return err
+	} else if delay < 0 {
 		delay = time.Millisecond
 	}
 	return &verdict{error: fmt.Errorf("snoozed for %v", delay), delay: &delay, isSnoozed: true}
@@ -30,11 +33,14 @@ func Snooze(delay time.Duration) error {
 
 // SnoozeGroup returns an error with which a handler gives its job back without using an attempt, and pauses the
 // job's group for delay. That is raised to one second, or cut to 24 hours. An ordered job keeps its place, and an
-// unordered one goes behind the jobs that already wait.
+// unordered one goes behind the jobs that already wait. A delay above 20 years is rejected as by [Snooze].
 //
 // Only the job is snoozed if it has no group, if the cluster has no space for the pause, or if the user has lost write
 // permission for the queue.
 func SnoozeGroup(delay time.Duration) error {
+	if err := checkDelay("SnoozeGroup", delay); err != nil {
+		return err
+	}
 	v := &verdict{delay: &delay, isSnoozed: true, isForGroup: true}
 	v.error = fmt.Errorf("snoozed with its group for %v", v.effectiveDelay())
 	return v

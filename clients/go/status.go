@@ -1,10 +1,11 @@
 package conclave
 
-// Job numbers are unique in the cluster, so a call with a bare number reaches every queue: a route that cancels
+// Job numbers are unique in the cluster, so a request with a bare number reaches every queue: a route that cancels
 // the export whose number is in its URL could cancel an invoice. A JobRef therefore looks the job up first, and
 // treats one of another queue as gone. There is no race, since a job never changes its queue.
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -74,39 +75,41 @@ func (r JobRef) Number() uint64 { return r.number }
 // Status returns the job's current status, or nil if the job is gone. A job that is done or cancelled is gone
 // at once, unless it has [NewJob.KeepResult], as tasks do, or is done and has [NewJob.KeepKey].
 func (r JobRef) Status(ctx context.Context) (*JobStatus, error) {
-	if r.number == 0 { // The cluster would list jobs.
+	job, err := r.lookUp(ctx, 1)
+	if job == nil {
+		return nil, err
+	}
+	return statusOf(job), nil
+}
+
+// Cancel deletes the job, which ends the context of its handler. It reports whether the job was unfinished, and so
+// returns false if it is gone. A job that is done keeps its key and its result.
+func (r JobRef) Cancel(ctx context.Context) (bool, error) {
+	if err := cmp.Or(r.queue.rejectGuard("Cancel"), checkBlocks(ctx)); err != nil {
+		return false, err
+	} else if job, err := r.lookUp(ctx, 1); job == nil {
+		return false, err
+	}
+	request := &pb.DeleteJobsRequest{Numbers: []uint64{r.number}}
+	response, err := pb.NewQueueClient(r.queue.scope.client.once()).Cancel(ctx, request)
+	return len(response.GetNumbers()) > 0, err
+}
+
+// lookUp returns the job with the start of its body, or nil if it is gone.
+func (r JobRef) lookUp(ctx context.Context, bodyBytes uint32) (*pb.JobInfo, error) {
+	if r.queue.name == "" {
+		return nil, errEmptyQueue()
+	} else if r.number == 0 { // The cluster would list jobs.
 		return nil, nil
 	}
-	request := &pb.ShowJobsRequest{Number: r.number, BodyBytesMax: 1}
+	request := &pb.ShowJobsRequest{Number: r.number, BodyBytesMax: bodyBytes}
 	response, err := pb.NewQueueClient(r.queue.scope.client.reading()).Show(ctx, request)
 	if isDeniedByCluster(err) {
 		return nil, nil
-	} else if err != nil {
+	} else if err != nil || len(response.Jobs) == 0 || response.Jobs[0].Job.GetQueue() != r.queue.name {
 		return nil, err
-	} else if len(response.Jobs) == 0 || response.Jobs[0].Job.GetQueue() != r.queue.name {
-		return nil, nil
 	}
-	return statusOf(response.Jobs[0]), nil
-}
-
-// Result is like [Queue.Result], but fails with [ErrJobNotFound] for a job of another queue.
-func (r JobRef) Result(ctx context.Context) ([]byte, error) {
-	if status, err := r.Status(ctx); err != nil {
-		return nil, err
-	} else if status == nil {
-		return nil, errJobNotFound(r.number)
-	}
-	return r.queue.Result(ctx, r.number)
-}
-
-// Cancel is like [Queue.Cancel], but spares a job of another queue, and returns false for it.
-func (r JobRef) Cancel(ctx context.Context) (bool, error) {
-	if err := r.queue.rejectGuard("Cancel"); err != nil {
-		return false, err
-	} else if status, err := r.Status(ctx); status == nil {
-		return false, err
-	}
-	return r.queue.Cancel(ctx, r.number)
+	return response.Jobs[0], nil
 }
 
 // isDeniedByCluster excludes a proxy's status 403, which says nothing about the job.

@@ -3,6 +3,7 @@ package conclave_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"conclave.example/conclave"
 	pb "conclave.example/conclave/conclavepb"
@@ -13,7 +14,7 @@ import (
 func doom(t *testing.T, ctx context.Context, name string, attempts uint32, bodies ...string) (lose func()) {
 	client := shared.Client(t)
 	q := client.Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{BackoffMs: new(uint64(1)), AttemptsMax: &attempts}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Backoff: new(time.Millisecond), Attempts: new(int(attempts))}))
 	for _, body := range bodies {
 		put(t, ctx, q, body)
 	}

@@ -1,14 +1,13 @@
 package conclave
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"reflect"
 	"slices"
-	"sync"
 	"time"
 	"unicode/utf8"
 )
@@ -22,15 +21,8 @@ type Task[Args, Result any] struct {
 	name, queue string
 	defaults    []JobOption
 	parameters  parameters
-	once        *taskWarnings
-	isStrict    bool
+	isLenient   bool
 }
-
-// taskWarnings keeps a task from logging a flaw of its arguments for each job.
-type taskWarnings struct{ omission, decoding sync.Once }
-
-// lossyTasks has the names of the tasks for which a loss of data was logged.
-var lossyTasks sync.Map
 
 // JobOption changes the job of a [Task]. It may set any field but Body. The job starts with the task's
 // queue, empty headers and a KeepResult of an hour; a KeepResult of zero leaves that to the queue.
@@ -48,9 +40,7 @@ func NewTask[Args, Result any](name, queue string, defaults ...JobOption) Task[A
 	if !holdsObject(args) {
 		panic(fmt.Sprintf("conclave: the arguments of task %q must be a struct or a map, not %v", name, args))
 	}
-	return Task[Args, Result]{
-		name: name, queue: queue, defaults: slices.Clone(defaults), parameters: parametersOf(args), once: new(taskWarnings),
-	}
+	return Task[Args, Result]{name: name, queue: queue, defaults: slices.Clone(defaults), parameters: parametersOf(args)}
 }
 
 // Name returns the name by which the task's jobs are routed.
@@ -59,29 +49,37 @@ func (t Task[Args, Result]) Name() string { return t.name }
 // Queue returns the name of the queue that the task was declared with.
 func (t Task[Args, Result]) Queue() string { return t.queue }
 
-// Strict returns a task whose Job and Enqueue fail with [ErrInvalid] if the arguments would lose data:
-// they hold a string that is not UTF-8, or a struct with data but no exported field.
-func (t Task[Args, Result]) Strict() Task[Args, Result] {
-	t.isStrict = true
+// Lenient returns a task that sends its arguments and its result as [encoding/json] encodes them, even if that
+// changes or drops data. Use it if the other side declares other types, as in another language.
+func (t Task[Args, Result]) Lenient() Task[Args, Result] {
+	t.isLenient = true
 	return t
 }
 
-// Job returns a job that runs the task, for [Queue.PutAll], [Job.Then], a [Schedule] or a guarded
-// queue. The options apply after the task's defaults. Nil args count as an empty JSON object.
-//
-// It fails with [ErrInvalid] unless args encode as a JSON object. As in package [encoding/json], each byte
-// of a string that is not UTF-8 becomes U+FFFD, and unexported fields are not sent; see [Task.Strict].
-// Such a loss is logged once, unless the field's tag is `json:"-"`: here to [slog.Default], and by
-// [Task.Enqueue] to [Config.Logger]. So are a task's first args if they do not decode into Args again.
-func (t Task[Args, Result]) Job(args Args, options ...JobOption) (NewJob, error) {
-	return t.job(slog.Default(), args, options)
+// Strict returns a task that is not [Task.Lenient], which is the default.
+func (t Task[Args, Result]) Strict() Task[Args, Result] {
+	t.isLenient = false
+	return t
 }
 
-func (t Task[Args, Result]) job(log *slog.Logger, args Args, options []JobOption) (NewJob, error) {
-	body, err := t.encode(log, args)
+// Job returns a job that runs the task, for [Queue.PutAll], [Queue.Submit], [Job.Then], a [Schedule] or a
+// guarded queue. The options apply after the task's defaults. Nil args count as an empty JSON object.
+//
+// It fails with [ErrInvalid] unless args encode as a JSON object. Unless the task is [Task.Lenient], it also fails if
+// they would not arrive as they are: they have a string that is not UTF-8, a value in an unexported field without the tag
+// `json:"-"`, more than plain JSON in an interface, or something that does not decode into Args again.
+func (t Task[Args, Result]) Job(args Args, options ...JobOption) (NewJob, error) {
+	body, err := t.encode(&args)
 	if err != nil {
 		return NewJob{}, newError(ErrInvalid, "cannot encode the arguments of task %q: %v", t.name, err)
 	}
+	job := t.withOptions(options)
+	job.Body = body
+	return job, nil
+}
+
+// withOptions returns a job without its body.
+func (t Task[Args, Result]) withOptions(options []JobOption) NewJob {
 	job := NewJob{Queue: t.queue, Headers: map[string]string{}, KeepResult: time.Hour}
 	for _, option := range slices.Concat(t.defaults, options) {
 		if option == nil {
@@ -93,72 +91,70 @@ func (t Task[Args, Result]) job(log *slog.Logger, args Args, options []JobOption
 		maps.Copy(headers, job.Headers)
 		job.Headers, job.After = headers, slices.Clone(job.After)
 	}
-	job.Body = body
-	return job, nil
+	return job
 }
 
 // encode returns the body of a job.
-func (t Task[Args, Result]) encode(log *slog.Logger, args Args) ([]byte, error) {
+func (t Task[Args, Result]) encode(args *Args) ([]byte, error) {
 	if t.name == "" {
 		return nil, errors.New("the task is not from NewTask")
 	}
-	encoded, err := encodeArgs(&args)
+	encoded, err := encodeArgs(args)
+	if err == nil {
+		err = t.checkStrictly(func() error {
+			if damage := findDamage(args, "an argument"); damage != nil {
+				return damage
+			} else if err := t.parameters.decode(encoded, new(Args)); err != nil {
+				return fmt.Errorf("they do not decode into their own type: %w", err)
+			}
+			return nil
+		})
+	}
 	if err != nil {
 		return nil, err
 	}
-	if err := t.inspect(log, &args); err != nil {
-		return nil, err
-	}
-	t.once.decoding.Do(func() { t.tryDecoding(log, encoded) })
 	return encodeTask(t.name, encoded)
 }
 
-// inspect logs the data that JSON loses. Only a strict task fails over that.
-func (t Task[Args, Result]) inspect(log *slog.Logger, args *Args) error {
-	var found inspection
-	switch loss := found.visit(reflect.ValueOf(args), "an argument", 0); {
-	case loss != nil && t.isStrict:
-		return loss
-	case loss != nil:
-		if _, isLogged := lossyTasks.LoadOrStore(t.name, true); !isLogged {
-			log.Warn("conclave: a task's arguments lose data in JSON; Task.Strict would reject them", "task", t.name, "error", loss)
-		}
-	case found.omitted != "":
-		t.once.omission.Do(func() {
-			log.Warn(`conclave: a field of a task's arguments is not sent; export it, or tag it json:"-"`, "task", t.name, "field", found.omitted)
-		})
+// checkStrictly runs a check unless the task is lenient. The check calls the application's methods, which may crash.
+func (t Task[Args, Result]) checkStrictly(check func() error) error {
+	if t.isLenient {
+		return nil
+	}
+	damage, crashed := contain(check)
+	if crashed != nil {
+		damage = errors.New("a marshaler or an unmarshaler did not return" + crashed.place)
+	}
+	if damage != nil {
+		return fmt.Errorf("%w (to send it nevertheless, declare the task with NewTask(…).Lenient())", damage)
 	}
 	return nil
-}
-
-// tryDecoding only logs a failure, since the worker may have another type or language.
-func (t Task[Args, Result]) tryDecoding(log *slog.Logger, encoded []byte) {
-	err, crashed := contain(func() error { return t.parameters.decode(encoded, new(Args)) })
-	if crashed != nil {
-		err = errors.New("an unmarshaler did not return" + crashed.place)
-	}
-	if err != nil {
-		log.Warn("conclave: a task's arguments do not decode into their own type; its workers need another", "task", t.name, "error", err)
-	}
 }
 
 // Enqueue puts the job that [Task.Job] returns, with the guarantees of [Queue.Put], and returns its
 // number.
 func (t Task[Args, Result]) Enqueue(ctx context.Context, client *Client, args Args, options ...JobOption) (uint64, error) {
-	job, err := t.job(client.config.Logger, args, options)
+	job, err := t.Job(args, options...)
 	if err != nil {
 		return 0, err
 	}
 	return client.Queue(t.queue).Put(ctx, job)
 }
 
-// Result waits until a job of the task is done and returns its result. It fails like [Queue.Result],
+// Result waits until a job of the task is done and returns its result. It fails like [JobRef.Result],
 // or if the result does not fit the type. Fields that the type lacks are ignored.
 //
-// It reaches a job of any queue and task. Check a number from outside the program with [JobRef.Status] first.
+// A job of another task or queue fails with [ErrJobNotFound]. So if an option of Enqueue has chosen another queue,
+// ask a task that is declared with that one.
 func (t Task[Args, Result]) Result(ctx context.Context, client *Client, number uint64) (Result, error) {
 	var result, none Result
-	encoded, err := client.Queue(t.queue).Result(ctx, number)
+	ref := client.Queue(cmp.Or(t.withOptions(nil).Queue, t.queue)).Job(number)
+	if job, err := ref.find(ctx, taskHeadBytes); err != nil {
+		return none, err
+	} else if !mayBeTask(job.Job.GetBody(), t.name) {
+		return none, newError(ErrJobNotFound, "job %d is not one of task %q", number, t.name)
+	}
+	encoded, err := ref.awaitResult(ctx)
 	if err != nil {
 		return none, err
 	} else if len(encoded) == 0 {
@@ -172,11 +168,13 @@ func (t Task[Args, Result]) Result(ctx context.Context, client *Client, number u
 // Handle returns the route of a [Router] that serves the task with run, whose errors and panics count
 // like those of a [Handler].
 //
-// If an argument has the wrong type, the job is dead at once. If one has an unknown name, the job is
+// If an argument has the wrong type or is missing, the job is dead at once. Only a pointer, or a field with the
+// option omitempty or omitzero, is optional. If an argument has an unknown name, the job is
 // retried like one whose task is unknown; see [Router]. Names are case-sensitive. Unknown fields within
-// an argument are ignored. A missing argument has its zero value, and a number in an interface is a
-// [encoding/json.Number]. If the result cannot be encoded, the worker logs that, and the job is done
-// with [ErrResultDropped].
+// an argument are ignored. A number in an interface is a [encoding/json.Number].
+//
+// If the result cannot be encoded, or would not arrive as it is (see [Task.Job]), the worker logs that, and the
+// job is done with [ErrResultDropped].
 func (t Task[Args, Result]) Handle(run func(ctx context.Context, job *Job, args Args) (Result, error)) Route {
 	if run == nil {
 		return Route{name: t.name} // Router rejects it.
@@ -191,9 +189,11 @@ func (t Task[Args, Result]) Handle(run func(ctx context.Context, job *Job, args 
 			return Permanent(err)
 		}
 		result, err := run(ctx, job, args)
-		if err == nil {
-			job.result, job.resultErr = encodeResult(&result)
+		if err != nil {
+			return err
+		} else if job.result, job.resultErr = encodeResult(&result); job.resultErr == nil {
+			job.resultErr = t.checkStrictly(func() error { return findDamage(&result, "the result") })
 		}
-		return err
+		return nil
 	}}
 }

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"conclave.example/conclave"
-	pb "conclave.example/conclave/conclavepb"
 	"conclave.example/conclave/conclavetest"
 )
 
@@ -62,7 +61,7 @@ func TestTaskValuesArriveUnchanged(t *testing.T) {
 	equal(t, roundTrip(t, ctx, name, sent), sent)
 	untyped := roundTrip(t, ctx, name, map[string]any{"id": uint64(math.MaxUint64)})
 	equal[any](t, untyped["id"], json.Number("18446744073709551615"))
-	equal(t, *roundTrip[*letter](t, ctx, name, nil), letter{})
+	equal(t, *roundTrip(t, ctx, name, &envelope{Note: 1}), envelope{Note: 1})
 	equal(t, roundTrip[map[string]int](t, ctx, name, nil) != nil, true)
 	equal(t, roundTrip(t, ctx, name, none{}), none{})
 }
@@ -71,14 +70,14 @@ func TestTasksUseTheCommonFormat(t *testing.T) {
 	ctx, name := begin(t)
 	send, ping := conclave.NewTask[*letter, *letter]("send", name), conclave.NewTask[none, none]("ping", name)
 	equal(t, string(must(send.Job(&letter{"<ann>", 2}))(t).Body), `{"task":"send","args":{"to":"<ann>","pages":2}}`)
-	equal(t, string(must(send.Job(nil))(t).Body), `{"task":"send","args":{}}`)
+	equal(t, string(must(send.Lenient().Job(nil))(t).Body), `{"task":"send","args":{}}`)
 
 	q := shared.Client(t).Queue(name)
 	work(t, ctx, q, conclave.Router(send.Handle(echo), ping.Handle(echo)))
 	for body, want := range map[string]string{
 		`{"task": "ping"}`:                 `null`,
-		` {"args": null , "task": "send"}`: `{"to":"","pages":0}`,
-		`{"task": "send", "args": {"to": "ann"}, "TASK": "ping", "Args": 1, "id": []}`: `{"to":"ann","pages":0}`,
+		` {"args": null , "task": "ping"}`: `null`,
+		`{"task": "send", "args": {"to": "ann", "pages": 0}, "TASK": "ping", "Args": 1, "id": []}`: `{"to":"ann","pages":0}`,
 	} {
 		equal(t, string(must(q.Result(ctx, put(t, ctx, q, body)))(t)), want)
 	}
@@ -102,11 +101,12 @@ func TestUnfitJobsAreDeadAtOnce(t *testing.T) {
 		``: {notObject}, `null`: {notObject}, `["send"]`: {notObject}, `{"task": "send"} 1`: {notObject},
 		"{\"task\": \"send\", \"args\": {\"to\": \"\xff\"}}": {notObject},
 		`{}`: {noName}, `{"Task": "send"}`: {noName}, `{"task": 1}`: {noName}, `{"task": null}`: {noName},
-		`{"task": "send", "args": ["ann"]}`:                        {unfit, notObject},
-		`{"task": "send", "args": {"pages": "2"}}`:                 {unfit, "pages"},
-		`{"task": "send", "args": {"pages": 1.5}}`:                 {unfit, "pages"},
-		`{"task": "send", "args": {"pages": null }}`:               {unfit, `"pages" is null`},
-		`{"task": "send", "args": {"pages": 9223372036854775808}}`: {unfit, "pages"},
+		`{"task": "send", "args": ["ann"]}`:                                  {unfit, notObject},
+		`{"task": "send", "args": {"to": "", "pages": "2"}}`:                 {unfit, "pages"},
+		`{"task": "send", "args": {"to": "", "pages": 1.5}}`:                 {unfit, "pages"},
+		`{"task": "send", "args": {"pages": null }}`:                         {unfit, `"pages" is null`},
+		`{"task": "send", "args": {"to": "", "pages": 9223372036854775808}}`: {unfit, "pages"},
+		`{"task": "send", "args": {"to": "ann"}}`:                            {unfit, `"pages" is missing`, "omitzero"},
 	}
 	for body, want := range bodies {
 		err := errOf(q.Result(ctx, put(t, ctx, q, body)))
@@ -261,7 +261,7 @@ func TestTaskErrorsAndPanicsAreRetried(t *testing.T) {
 	ctx, name := begin(t)
 	client, task := shared.Client(t), conclave.NewTask[none, uint32]("flaky", name)
 	q := client.Queue(name)
-	ok(t, q.Configure(ctx, &pb.QueueSettings{BackoffMs: new(uint64(1))}, nil))
+	ok(t, q.Configure(ctx, conclave.QueueOptions{Backoff: new(time.Millisecond)}))
 	work(t, ctx, q, conclave.Router(task.Handle(func(_ context.Context, job *conclave.Job, _ none) (uint32, error) {
 		if job.Attempt == 1 {
 			return 0, errors.New("failed")
@@ -283,7 +283,7 @@ func TestAResultThatCannotBeKeptDoesNotRepeatItsJob(t *testing.T) {
 	ctx, name := begin(t)
 	client, log := logging(t, shared.Config)
 	task := conclave.NewTask[letter, any]("compute", name)
-	results := map[string]any{"nan": math.NaN(), "channel": make(chan int), "panic": explosive{}, "large": strings.Repeat("x", 65<<10)}
+	results := map[string]any{"nan": math.NaN(), "channel": make(chan int), "panic": explosive{}, "large": strings.Repeat("x", 65<<10), "damaged": "\xff"}
 	var runs atomic.Int64
 	work(t, ctx, client.Queue(name), conclave.Router(task.Handle(func(_ context.Context, job *conclave.Job, l letter) (any, error) {
 		runs.Add(1)
@@ -293,9 +293,9 @@ func TestAResultThatCannotBeKeptDoesNotRepeatItsJob(t *testing.T) {
 	for kind := range results {
 		is(t, errOf(task.Result(ctx, client, must(task.Enqueue(ctx, client, letter{To: kind}))(t))), conclave.ErrResultDropped)
 	}
-	equal(t, runs.Load(), 4)
-	equal(t, must(client.Queue(name+"-next").Info(ctx))(t).Ready, 4)
-	equal(t, log.count("cannot encode a task's result"), 3)
+	equal(t, runs.Load(), 5)
+	equal(t, must(client.Queue(name+"-next").Info(ctx))(t).Ready, 5)
+	equal(t, log.count("cannot encode a task's result"), 4)
 }
 
 func TestResultsOfOtherWorkers(t *testing.T) {
@@ -303,10 +303,13 @@ func TestResultsOfOtherWorkers(t *testing.T) {
 	client, task := shared.Client(t), conclave.NewTask[none, letter]("send", name)
 	q := client.Queue(name)
 	work(t, ctx, q, func(_ context.Context, job *conclave.Job) error {
-		job.SetResult(job.Body)
+		job.SetResult([]byte(job.Headers["result"]))
 		return nil
 	})
-	result := func(encoded string) (letter, error) { return task.Result(ctx, client, put(t, ctx, q, encoded)) }
+	result := func(encoded string) (letter, error) {
+		number := must(task.Enqueue(ctx, client, none{}, func(job *conclave.NewJob) { job.Headers["result"] = encoded }))(t)
+		return task.Result(ctx, client, number)
+	}
 	equal(t, must(result(`{"to": "ann", "added": 1}`))(t), letter{To: "ann"})
 	is(t, errOf(result(``)), conclave.ErrResultDropped)
 	contains(t, errOf(result(`{"to": 1}`)), `does not fit task "send"`)
@@ -336,7 +339,10 @@ func TestTaskJobsInPutsFollowUpsAndSchedules(t *testing.T) {
 	equal(t, receive(t, sent), "ann in "+send.Queue())
 	equal(t, receive(t, sent), "bob in "+send.Queue())
 
-	must(q.Schedule(ctx, conclave.Schedule{Name: name, Every: time.Second, Job: must(send.Job(letter{To: "cy"}))(t)}))(t)
+	schedule := conclave.Schedule{Name: name, Every: time.Second, Job: must(send.Job(letter{To: "cy"}))(t)}
+	contains(t, errOf(q.Schedule(ctx, schedule)), "INVALID_ARGUMENT", send.Queue())
+	q = client.Queue(send.Queue())
+	must(q.Schedule(ctx, schedule))(t)
 	for range 2 {
 		equal(t, receive(t, sent), "cy in "+send.Queue())
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"reflect"
 	"unicode/utf8"
 )
@@ -49,6 +50,30 @@ func decodeTask(body []byte) (name string, args []byte, err error) {
 		args = []byte("{}")
 	}
 	return name, args, nil
+}
+
+// taskHeadBytes is how much of a body is read to learn its task. A job that has finished keeps only 100 bytes.
+const taskHeadBytes = 1024
+
+// mayBeTask reports whether the start of a body has this task's name, or ends before it shows any.
+func mayBeTask(head []byte, name string) bool {
+	decoder := newDecoder(head)
+	token, err := decoder.Token()
+	if err == nil && token != json.Delim('{') {
+		return false
+	}
+	for err == nil {
+		var value any
+		if token, err = decoder.Token(); token == json.Delim('}') {
+			return false
+		} else if err == nil {
+			err = decoder.Decode(&value)
+		}
+		if err == nil && token == "task" {
+			return value == name
+		}
+	}
+	return err == io.EOF || err == io.ErrUnexpectedEOF
 }
 
 // encodeResult does not panic, since that would run a finished task again.

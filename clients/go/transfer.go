@@ -79,9 +79,13 @@ func (e Election) Transfer(ctx context.Context, options ...TransferOption) (*Lea
 	if wanted.within != nil {
 		if *wanted.within < 0 {
 			return nil, newError(ErrInvalid, "the time for a transfer is negative")
+		} else if err := checkUnit("TransferWithin", *wanted.within); err != nil {
+			return nil, err
 		}
-		e.scope.client.checkDuration("TransferWithin", *wanted.within)
 		request.WithinMs = new(millis(*wanted.within))
+	}
+	if err := checkBlocks(ctx); err != nil {
+		return nil, err
 	}
 	leader, err := e.Leader(ctx)
 	if err != nil {

@@ -127,3 +127,20 @@ func TestUnknownMethodMeansThatTheServerIsTooOld(t *testing.T) {
 	err := shared.Client(t).Conn().Invoke(ctx, "/conclave.v1.Queue/Future", &pb.StatusRequest{}, &pb.StatusResponse{})
 	is(t, err, conclave.ErrUpgradeUnfinished)
 }
+
+func TestNewFieldsAreNotSentBeforeTheUpgradeIsFinished(t *testing.T) {
+	ctx, name := begin(t)
+	client, g := gated(t)
+	g.status.Store(&pb.StatusResponse{Version: "0.1.7", ApplyVersion: 10, Disposable: true})
+	q, waiter := client.Queue(name), conclave.NewJob{After: []string{name}}
+	must(q.Put(ctx, conclave.NewJob{Attempts: 1}))(t)
+	failures := drains(t, ctx, q, func(_ context.Context, job *conclave.Job) error { job.Then(waiter); return nil }, 0, 1, 0, 0)
+	for _, err := range append(failures, errOf(q.Put(ctx, waiter)), q.Unschedule(ctx, name)) {
+		is(t, err, conclave.ErrUpgradeUnfinished)
+		contains(t, err, "0.2.0")
+		equal(t, conclave.MayHaveApplied(err), false)
+	}
+	must(q.Put(ctx, conclave.NewJob{After: []string{name}, AllowEmpty: true}))(t)
+	g.status.Store(nil)
+	is(t, errOf(q.Put(ctx, waiter)), conclave.ErrUnknownBatch)
+}

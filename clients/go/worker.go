@@ -27,8 +27,9 @@ const (
 //
 // ctx ends when the claim does: the job was cancelled, its attempt timed out, or the session was
 // lost. [context.Cause] tells which, or is [ErrClaimLost] if the reason did not arrive. A job may
-// run more than once, so make its effects idempotent. A handler that stops early must return an error, such as
-// that of ctx, since nil completes a job that is still claimed.
+// run more than once, so make its effects idempotent. ctx also ends at the worker's [StopTimeout]. Once
+// it has ended, the job is not completed, whatever the handler returns. Its place in its group, or under its
+// queue's concurrency, stays taken until the handler returns, for at most the TTL or 30 s.
 //
 // A handler that still runs 2 s after its claim has ended is logged, and another job takes its slot.
 // A worker abandons up to 100 such handlers at a time, or as many as its [Concurrency].
@@ -45,9 +46,9 @@ func Concurrency(jobs int) WorkOption { return func(w *worker) { w.concurrency =
 func HeartbeatTimeout(d time.Duration) WorkOption { return func(w *worker) { w.heartbeat = d } }
 
 // StopTimeout ends the handlers' contexts with [ErrWorkerStopped] this long after the worker is
-// stopped. Jobs that then fail are requeued without using an attempt. Work returns within 1.5 s of the
+// stopped. Their jobs are given back without using an attempt, whatever they return. Work returns within 1.5 s of the
 // timeout, whatever the handlers and the cluster do. A handler that still runs keeps its claim until
-// it returns and its outcome is reported, or until the session ends. By default there is no limit.
+// it returns, or until the session ends. By default there is no limit.
 func StopTimeout(d time.Duration) WorkOption { return func(w *worker) { w.stopTimeout = &d } }
 
 // AbortOn stops the worker when ctx ends, as if its [StopTimeout] had passed. Use it for a deadline
@@ -132,11 +133,11 @@ func (sc scope) newWorker(queues queueList, guard *pb.Guard, handler Handler, op
 	if w.handler = sc.client.middleware.Load().wrapHandler(handler); w.handler == nil {
 		return nil, newError(ErrInvalid, "a middleware returned no handler")
 	}
-	sc.client.checkDuration("HeartbeatTimeout", w.heartbeat)
+	err := checkUnit("HeartbeatTimeout", w.heartbeat)
 	if w.stopTimeout != nil {
-		sc.client.checkDuration("StopTimeout", *w.stopTimeout)
+		err = cmp.Or(err, checkUnit("StopTimeout", *w.stopTimeout))
 	}
-	return w, nil
+	return w, err
 }
 
 // run lets claim start jobs until it returns or ctx ends, and then waits for them.
@@ -299,6 +300,7 @@ func (w *worker) sendTake(ctx context.Context, r request, free int) (jobs []*Job
 func (w *worker) conclude(job *Job, failure *verdict, ended error) error {
 	switch endingOf(failure, ended) {
 	case endingLost:
+		job.confirmStop()
 		return nil
 	case endingRequeued:
 		return job.release()
@@ -310,7 +312,10 @@ func (w *worker) conclude(job *Job, failure *verdict, ended error) error {
 	}
 	err := w.complete(job)
 	switch {
-	case err == nil || errors.Is(err, ErrClaimLost) || errors.Is(err, ErrSessionLost):
+	case errors.Is(err, ErrClaimLost):
+		job.confirmStop() // A completion with further jobs is rejected as a whole, and so confirms nothing.
+		return err
+	case err == nil || errors.Is(err, ErrSessionLost):
 		return err
 	case errors.Is(err, ErrNotHolder):
 		// Every further job would run, fail the guard and lose an attempt.

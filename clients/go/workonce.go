@@ -72,7 +72,7 @@ func (w *worker) observeOneAttempt() <-chan error {
 		if isClaimOver(ended) {
 			returned = ended
 		}
-		reported <- cmp.Or(returned, job.rejection)
+		reported <- cmp.Or(returned, ended, job.rejection)
 	}
 	return reported
 }

@@ -21,7 +21,6 @@ import (
 
 	"conclave.example/conclave"
 	"conclave.example/conclave/conclaveotel"
-	"conclave.example/conclave/conclavepb"
 	"conclave.example/conclave/conclavetest"
 )
 
@@ -166,7 +165,7 @@ func TestConcurrentJobsEachStayInTheirOwnTrace(t *testing.T) {
 
 func TestEachAttemptHasASpanWithItsOutcome(t *testing.T) {
 	f := begin(t)
-	f.equal(f.queue.Configure(f.ctx, &conclavepb.QueueSettings{BackoffMs: new(uint64(1))}, nil), nil)
+	f.equal(f.queue.Configure(f.ctx, conclave.QueueOptions{Backoff: new(time.Millisecond)}), nil)
 	number := f.put(f.ctx, conclave.NewJob{})
 	const noReturn = "the handler panicked, or exited without returning"
 	runs := []struct {

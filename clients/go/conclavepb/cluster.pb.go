@@ -92,7 +92,9 @@ type StatusResponse struct {
 	// What a lack of space does to the cluster, the most severe first.
 	SpaceNotices []*SpaceNotice `protobuf:"bytes,19,rep,name=space_notices,json=spaceNotices,proto3" json:"space_notices,omitempty"`
 	// The entries of this member's --auth-issuers.
-	Issuers       []*IssuerStatus `protobuf:"bytes,20,rep,name=issuers,proto3" json:"issuers,omitempty"`
+	Issuers []*IssuerStatus `protobuf:"bytes,20,rep,name=issuers,proto3" json:"issuers,omitempty"`
+	// The member belongs to a `conclave dev` without `--data-dir`, whose data is deleted when it stops.
+	Disposable    bool `protobuf:"varint,21,opt,name=disposable,proto3" json:"disposable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -265,6 +267,13 @@ func (x *StatusResponse) GetIssuers() []*IssuerStatus {
 		return x.Issuers
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetDisposable() bool {
+	if x != nil {
+		return x.Disposable
+	}
+	return false
 }
 
 // An OpenID Connect issuer whose tokens a member accepts.
@@ -969,7 +978,7 @@ var File_conclave_v1_cluster_proto protoreflect.FileDescriptor
 const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x19conclave/v1/cluster.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\x0f\n" +
-	"\rStatusRequest\"\xb3\x06\n" +
+	"\rStatusRequest\"\xd3\x06\n" +
 	"\x0eStatusResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x1f\n" +
@@ -994,7 +1003,10 @@ const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\x13timestamps_ahead_ms\x18\x11 \x01(\x04R\x11timestampsAheadMs\x129\n" +
 	"\x19founded_beside_backups_ms\x18\x12 \x01(\x04R\x16foundedBesideBackupsMs\x12=\n" +
 	"\rspace_notices\x18\x13 \x03(\v2\x18.conclave.v1.SpaceNoticeR\fspaceNotices\x123\n" +
-	"\aissuers\x18\x14 \x03(\v2\x19.conclave.v1.IssuerStatusR\aissuers\"\xb3\x01\n" +
+	"\aissuers\x18\x14 \x03(\v2\x19.conclave.v1.IssuerStatusR\aissuers\x12\x1e\n" +
+	"\n" +
+	"disposable\x18\x15 \x01(\bR\n" +
+	"disposable\"\xb3\x01\n" +
 	"\fIssuerStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x1a\n" +

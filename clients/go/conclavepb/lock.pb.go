@@ -599,7 +599,8 @@ func (x *ReleaseRequest) GetNumber() *RequestNumber {
 type ReleaseResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// The grant of a set had been lost; the release freed its remaining locks.
+	// The grant had been force-released, or was a set that had lost a lock. The release freed what it
+	// still blocked.
 	Lost          bool `protobuf:"varint,2,opt,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -778,8 +779,8 @@ type ForceReleaseRequest struct {
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	// If nonzero, release only the grant with this token. Required if the lock has several holders.
 	Token uint64 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
-	// Skip the grant's lock-delay, or end it if already running. Otherwise the call returns NOT_HELD
-	// during a delay.
+	// Wait neither for the holder to stop nor for its lock-delay, or end such a wait. Otherwise the call
+	// returns NOT_HELD during one.
 	SkipDelay     bool `protobuf:"varint,4,opt,name=skip_delay,json=skipDelay,proto3" json:"skip_delay,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -60,7 +60,10 @@ type LockClient interface {
 	// Withdraws an Acquire by request ID, whatever its state: a waiter is dequeued, a grant is
 	// released, and an Acquire that has not arrived yet is rejected on arrival.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelResponse, error)
-	// Revokes the lock from its holder, which receives the reason.
+	// Revokes the lock from its holder, which receives the reason. Its token is stale at once. But it may
+	// still be stopping, so the lock stays blocked until it releases, acquires again or closes its
+	// session, for at most its TTL or 30 s, whichever is less. A longer lock-delay applies instead. The
+	// key of an etcd client, which is not told, is simply deleted.
 	ForceRelease(ctx context.Context, in *ForceReleaseRequest, opts ...grpc.CallOption) (*ForceReleaseResponse, error)
 	// Lists locks with their holders and waiters. Linearizable.
 	List(ctx context.Context, in *ListLocksRequest, opts ...grpc.CallOption) (*ListLocksResponse, error)
@@ -200,7 +203,10 @@ type LockServer interface {
 	// Withdraws an Acquire by request ID, whatever its state: a waiter is dequeued, a grant is
 	// released, and an Acquire that has not arrived yet is rejected on arrival.
 	Cancel(context.Context, *CancelRequest) (*CancelResponse, error)
-	// Revokes the lock from its holder, which receives the reason.
+	// Revokes the lock from its holder, which receives the reason. Its token is stale at once. But it may
+	// still be stopping, so the lock stays blocked until it releases, acquires again or closes its
+	// session, for at most its TTL or 30 s, whichever is less. A longer lock-delay applies instead. The
+	// key of an etcd client, which is not told, is simply deleted.
 	ForceRelease(context.Context, *ForceReleaseRequest) (*ForceReleaseResponse, error)
 	// Lists locks with their holders and waiters. Linearizable.
 	List(context.Context, *ListLocksRequest) (*ListLocksResponse, error)

@@ -269,16 +269,19 @@ type NewJob struct {
 	Headers map[string]string `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Highest first; may be negative.
 	Priority int32 `protobuf:"zigzag32,4,opt,name=priority,proto3" json:"priority,omitempty"`
-	// Delay before the job can be claimed.
+	// Delay before the job can be claimed; at most 20 years, since more is probably a Unix time.
 	DelayMs uint64 `protobuf:"varint,5,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
 	// Jobs in a group start in enqueue order, by default one at a time; see QueueOrdering.
 	Group string `protobuf:"bytes,6,opt,name=group,proto3" json:"group,omitempty"`
 	// Deduplication key: while a job with this key is neither done nor dead, its number is returned
-	// and nothing is enqueued. A dead job keeps its key if it halts its group or had `replace`.
+	// and nothing is enqueued. A dead job keeps its key if it halts its group or had `replace`. A put
+	// with that key then fails with KEY_OF_DEAD_JOB, unless it has `replace`. A duplicate also fails if
+	// it awaits an unfinished batch that the existing job does not.
 	Key string `protobuf:"bytes,7,opt,name=key,proto3" json:"key,omitempty"`
 	// How long the key is retained once done.
 	KeyKeptMs uint64 `protobuf:"varint,8,opt,name=key_kept_ms,json=keyKeptMs,proto3" json:"key_kept_ms,omitempty"`
-	// Earliest wall-clock time to run, in Unix milliseconds; alternative to a delay.
+	// Earliest wall-clock time to run, in Unix milliseconds; alternative to a delay. A number that
+	// looks like Unix seconds or microseconds is rejected.
 	DueMs uint64 `protobuf:"varint,9,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`
 	// Per-job overrides of QueuePolicy; 0: the queue's value.
 	AttemptTimeoutMs uint64 `protobuf:"varint,10,opt,name=attempt_timeout_ms,json=attemptTimeoutMs,proto3" json:"attempt_timeout_ms,omitempty"`
@@ -288,18 +291,24 @@ type NewJob struct {
 	Batch string `protobuf:"bytes,12,opt,name=batch,proto3" json:"batch,omitempty"`
 	// Holds the job until each of these batches, at most 16, has no unfinished job. That is first
 	// judged after the whole call. Not with `group`, and not in a schedule. Fails with
-	// DEPENDENCY_CYCLE if jobs could wait for each other.
+	// DEPENDENCY_CYCLE if jobs could wait for each other. If jobs of such a batch were cancelled or
+	// purged before they were dead, this job is dead instead of released, and can be redriven.
 	After []string `protobuf:"bytes,13,rep,name=after,proto3" json:"after,omitempty"`
 	// If a job has this `key`, it gets this job's body, headers, delay and options, and starts its
-	// attempts anew. It keeps its number, group and priority. If it is claimed, it runs again however
-	// that claim ends. A key that a completed job retains is taken over by a new job. Not with `after`.
+	// attempts anew. It keeps its number and priority, and the put fails if it has another group. If it
+	// is claimed, it runs again however that claim ends. A key that a completed job retains is taken
+	// over by a new job. Not with `after`.
 	Replace bool `protobuf:"varint,14,opt,name=replace,proto3" json:"replace,omitempty"`
 	// Overrides QueueSettings.attempts_max; 0: the queue's value.
 	AttemptsMax uint32 `protobuf:"varint,15,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
-	// Dead jobs of the batches in `after` count as finished for this job.
-	EvenIfFailed  bool `protobuf:"varint,16,opt,name=even_if_failed,json=evenIfFailed,proto3" json:"even_if_failed,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// The job also runs if jobs of the batches in `after` are dead or were cancelled.
+	EvenIfFailed bool `protobuf:"varint,16,opt,name=even_if_failed,json=evenIfFailed,proto3" json:"even_if_failed,omitempty"`
+	// The call fails with UNKNOWN_BATCH if a batch in `after` has no unfinished job, gets none in this
+	// call, and is not remembered; see ShowBatchResponse. Otherwise such a batch counts as finished.
+	// Set it unless the batch may have no jobs at all. Since 0.2.0.
+	RejectUnknownBatches bool `protobuf:"varint,17,opt,name=reject_unknown_batches,json=rejectUnknownBatches,proto3" json:"reject_unknown_batches,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *NewJob) Reset() {
@@ -444,6 +453,13 @@ func (x *NewJob) GetEvenIfFailed() bool {
 	return false
 }
 
+func (x *NewJob) GetRejectUnknownBatches() bool {
+	if x != nil {
+		return x.RejectUnknownBatches
+	}
+	return false
+}
+
 // A job as seen by workers and operators.
 type Job struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -462,8 +478,8 @@ type Job struct {
 	Batch string `protobuf:"bytes,10,opt,name=batch,proto3" json:"batch,omitempty"`
 	// The job's own limit; 0: the queue's.
 	AttemptsMax uint32 `protobuf:"varint,11,opt,name=attempts_max,json=attemptsMax,proto3" json:"attempts_max,omitempty"`
-	// The batches that have released it, sorted by name. One that had finished before the job was
-	// enqueued is absent.
+	// The batches that have released it, sorted by name. One that was unknown when the job was enqueued
+	// is absent.
 	Awaited       []*BatchOutcome `protobuf:"bytes,12,rep,name=awaited,proto3" json:"awaited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -952,10 +968,10 @@ type TakenJob struct {
 	// The number of this attempt, from 1. An attempt that was given back keeps its number.
 	Attempt uint32 `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Job     *Job   `protobuf:"bytes,4,opt,name=job,proto3" json:"job,omitempty"`
-	// The job may be what crashes its workers: it has lost one in an attempt other than its first.
+	// The job may be what crashes its workers: it has lost one in an attempt other than its first, or in
+	// any attempt if this is its last.
 	Suspect bool `protobuf:"varint,5,opt,name=suspect,proto3" json:"suspect,omitempty"`
-	// The job is dead if this attempt fails. If it is lost together with other jobs, it gets the
-	// attempt back, unless it has run ten times or has only one attempt.
+	// The job is dead if this attempt fails or loses its worker.
 	LastAttempt bool `protobuf:"varint,6,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
 	// For a suspect: how many suspects its worker may hold, including this one.
 	SuspectLimit uint32 `protobuf:"varint,7,opt,name=suspect_limit,json=suspectLimit,proto3" json:"suspect_limit,omitempty"`
@@ -2331,7 +2347,7 @@ type ConfigureGroupRequest struct {
 	// period or burst is kept only together with it.
 	Rate *GroupRate `protobuf:"bytes,5,opt,name=rate,proto3" json:"rate,omitempty"`
 	// Its own concurrency, in place of QueueOrdering.group_concurrency; 0 removes it. It also applies to
-	// jobs that already wait, unless they were enqueued with `halt_on_dead`.
+	// jobs that already wait, unless they were enqueued while `halt_on_dead` was set explicitly.
 	Concurrency   *uint32 `protobuf:"varint,6,opt,name=concurrency,proto3,oneof" json:"concurrency,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2756,8 +2772,11 @@ func (x *GroupInfo) GetEffectiveRate() *GroupRate {
 type QueueOrdering struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A dead job blocks its group and keeps its key until it is redriven, replaced or deleted. Applies
-	// to jobs enqueued from now on. Not with `waiting_ms_max`, `dead_ms_max` or a `group_concurrency`
-	// above 1.
+	// to jobs enqueued from now on. Not with `unordered`, `waiting_ms_max`, `dead_ms_max` or a
+	// `group_concurrency` above 1.
+	//
+	// Until it is set, it is on unless the queue has one of those four, `fair` or a group rate. That
+	// default spares scheduled jobs, jobs of a batch, and the groups with a concurrency of their own.
 	HaltOnDead *bool `protobuf:"varint,1,opt,name=halt_on_dead,json=haltOnDead,proto3,oneof" json:"halt_on_dead,omitempty"`
 	// Maximum concurrent claims per group, for jobs enqueued from now on; 0: one.
 	GroupConcurrency *uint32 `protobuf:"varint,2,opt,name=group_concurrency,json=groupConcurrency,proto3,oneof" json:"group_concurrency,omitempty"`
@@ -2833,7 +2852,7 @@ type QueuePolicy struct {
 	ConcurrencyMax *uint32 `protobuf:"varint,5,opt,name=concurrency_max,json=concurrencyMax,proto3,oneof" json:"concurrency_max,omitempty"`
 	// Maximum new claims per period; 0: no limit.
 	RateMax *uint32 `protobuf:"varint,6,opt,name=rate_max,json=rateMax,proto3,oneof" json:"rate_max,omitempty"`
-	// The rate period, at most a year; 0: 1 s.
+	// The rate period, at most a year; 0: 1 s. A request with `rate_max` but no period means 1 s.
 	RatePeriodMs *uint64 `protobuf:"varint,7,opt,name=rate_period_ms,json=ratePeriodMs,proto3,oneof" json:"rate_period_ms,omitempty"`
 	// Token bucket size: claims in any interval exceed the rate by at most this many. 0: one, plus
 	// 10 ms worth of claims (rounded up) at rates of 10 per second or more.
@@ -2990,7 +3009,10 @@ type WaitJobResponse struct {
 	// The job is done, but its result was too large, did not fit, or is gone.
 	ResultDropped bool `protobuf:"varint,4,opt,name=result_dropped,json=resultDropped,proto3" json:"result_dropped,omitempty"`
 	// The last error of a dead job.
-	Error         string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
+	// The job is done, but whatever its worker returned is lost, since neither the job nor its queue had
+	// `result_kept_ms`.
+	ResultNotKept bool `protobuf:"varint,6,opt,name=result_not_kept,json=resultNotKept,proto3" json:"result_not_kept,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3058,6 +3080,13 @@ func (x *WaitJobResponse) GetError() string {
 		return x.Error
 	}
 	return ""
+}
+
+func (x *WaitJobResponse) GetResultNotKept() bool {
+	if x != nil {
+		return x.ResultNotKept
+	}
+	return false
 }
 
 type WaitClaimRequest struct {
@@ -4139,8 +4168,10 @@ func (x *ScheduleJobResponse) GetNextMs() []uint64 {
 }
 
 type UnscheduleJobRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// Spares the schedule unless it belongs to this queue; empty: any queue. Since 0.2.0.
+	Queue         string `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4178,6 +4209,13 @@ func (*UnscheduleJobRequest) Descriptor() ([]byte, []int) {
 func (x *UnscheduleJobRequest) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *UnscheduleJobRequest) GetQueue() string {
+	if x != nil {
+		return x.Queue
 	}
 	return ""
 }
@@ -4347,8 +4385,10 @@ type ScheduleInfo struct {
 	Schedule *ScheduleJobRequest    `protobuf:"bytes,1,opt,name=schedule,proto3" json:"schedule,omitempty"`
 	// The next run time, in Unix milliseconds; absent: none.
 	NextMs *uint64 `protobuf:"varint,2,opt,name=next_ms,json=nextMs,proto3,oneof" json:"next_ms,omitempty"`
-	// Runs skipped because the queue was full.
-	Overflows     uint64 `protobuf:"varint,3,opt,name=overflows,proto3" json:"overflows,omitempty"`
+	// Runs that were skipped because the queue stayed full until a later one was due.
+	Overflows uint64 `protobuf:"varint,3,opt,name=overflows,proto3" json:"overflows,omitempty"`
+	// The run at `next_ms` is overdue, and is enqueued once its queue and the cluster have room.
+	WaitsForRoom  bool `protobuf:"varint,4,opt,name=waits_for_room,json=waitsForRoom,proto3" json:"waits_for_room,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4402,6 +4442,13 @@ func (x *ScheduleInfo) GetOverflows() uint64 {
 		return x.Overflows
 	}
 	return 0
+}
+
+func (x *ScheduleInfo) GetWaitsForRoom() bool {
+	if x != nil {
+		return x.WaitsForRoom
+	}
+	return false
 }
 
 type ListQueuesRequest struct {
@@ -4589,8 +4636,10 @@ type QueueInfo struct {
 	PausedGroups uint64     `protobuf:"varint,25,opt,name=paused_groups,json=pausedGroups,proto3" json:"paused_groups,omitempty"`
 	// Groups whose next job waits only for their rate. Each of those jobs counts as ready.
 	RateLimitedGroups uint64 `protobuf:"varint,26,opt,name=rate_limited_groups,json=rateLimitedGroups,proto3" json:"rate_limited_groups,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Claims that have ended, but keep their places until their workers have stopped; see Queue.Finish.
+	Stopping      uint64 `protobuf:"varint,27,opt,name=stopping,proto3" json:"stopping,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueueInfo) Reset() {
@@ -4805,6 +4854,13 @@ func (x *QueueInfo) GetRateLimitedGroups() uint64 {
 	return 0
 }
 
+func (x *QueueInfo) GetStopping() uint64 {
+	if x != nil {
+		return x.Stopping
+	}
+	return 0
+}
+
 type ShowBatchRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -4849,8 +4905,9 @@ func (x *ShowBatchRequest) GetName() string {
 	return ""
 }
 
-// A batch exists while it has unfinished jobs. Afterwards, and for an unknown name, `finished` is set
-// and its jobs are not counted.
+// A finished batch is remembered for an hour, unless space is short. Jobs that join it meanwhile
+// continue its counts, unless a job has awaited it. For an unknown name, `finished` is set and `total`
+// is 0.
 type ShowBatchResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Header   *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
@@ -5235,8 +5292,8 @@ func (x *ShowJobsResponse) GetMore() bool {
 type FindJobsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Queue string                 `protobuf:"bytes,1,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The body contains this, ignoring ASCII case, literally or with JSON's escapes. At most 1,024
-	// bytes, like `error`.
+	// The body contains this (so `order-17` also matches `order-170`), ignoring ASCII case, literally
+	// or with JSON's escapes. At most 1,024 bytes, like `error`.
 	Body []byte `protobuf:"bytes,2,opt,name=body,proto3" json:"body,omitempty"`
 	// The job has these headers, with exactly these values.
 	Headers map[string]string `protobuf:"bytes,3,rep,name=headers,proto3" json:"headers,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -5824,7 +5881,7 @@ type JobInfo struct {
 	// The batches that it still waits for.
 	HeldFor []string `protobuf:"bytes,13,rep,name=held_for,json=heldFor,proto3" json:"held_for,omitempty"`
 	// For a blocked job of a group: the group's first job that has not started, or else its oldest
-	// claimed job; 0: none.
+	// claimed job, or else one whose worker is still stopping; 0: none.
 	Behind uint64 `protobuf:"varint,14,opt,name=behind,proto3" json:"behind,omitempty"`
 	// The dead job that halts its group, which is its own number for that job; 0: none.
 	HaltedBy uint64 `protobuf:"varint,15,opt,name=halted_by,json=haltedBy,proto3" json:"halted_by,omitempty"`
@@ -6060,7 +6117,7 @@ var File_conclave_v1_queue_proto protoreflect.FileDescriptor
 
 const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\n" +
-	"\x17conclave/v1/queue.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\xa3\x04\n" +
+	"\x17conclave/v1/queue.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\xd9\x04\n" +
 	"\x06NewJob\x12\x14\n" +
 	"\x05queue\x18\x01 \x01(\tR\x05queue\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12:\n" +
@@ -6078,7 +6135,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x05after\x18\r \x03(\tR\x05after\x12\x18\n" +
 	"\areplace\x18\x0e \x01(\bR\areplace\x12!\n" +
 	"\fattempts_max\x18\x0f \x01(\rR\vattemptsMax\x12$\n" +
-	"\x0eeven_if_failed\x18\x10 \x01(\bR\fevenIfFailed\x1a:\n" +
+	"\x0eeven_if_failed\x18\x10 \x01(\bR\fevenIfFailed\x124\n" +
+	"\x16reject_unknown_batches\x18\x11 \x01(\bR\x14rejectUnknownBatches\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xcd\x03\n" +
@@ -6321,13 +6379,14 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"_burst_max\"A\n" +
 	"\x0eWaitJobRequest\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x17\n" +
-	"\await_ms\x18\x02 \x01(\x04R\x06waitMs\"\xa5\x02\n" +
+	"\await_ms\x18\x02 \x01(\x04R\x06waitMs\"\xcd\x02\n" +
 	"\x0fWaitJobResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12>\n" +
 	"\aoutcome\x18\x02 \x01(\x0e2$.conclave.v1.WaitJobResponse.OutcomeR\aoutcome\x12\x16\n" +
 	"\x06result\x18\x03 \x01(\fR\x06result\x12%\n" +
 	"\x0eresult_dropped\x18\x04 \x01(\bR\rresultDropped\x12\x14\n" +
-	"\x05error\x18\x05 \x01(\tR\x05error\"H\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\x12&\n" +
+	"\x0fresult_not_kept\x18\x06 \x01(\bR\rresultNotKept\"H\n" +
 	"\aOutcome\x12\v\n" +
 	"\aPENDING\x10\x00\x12\b\n" +
 	"\x04DONE\x10\x01\x12\b\n" +
@@ -6409,9 +6468,10 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"run_missed\x18\x06 \x01(\bR\trunMissed\"c\n" +
 	"\x13ScheduleJobResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x17\n" +
-	"\anext_ms\x18\x02 \x03(\x04R\x06nextMs\"*\n" +
+	"\anext_ms\x18\x02 \x03(\x04R\x06nextMs\"@\n" +
 	"\x14UnscheduleJobRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"L\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05queue\x18\x02 \x01(\tR\x05queue\"L\n" +
 	"\x15UnscheduleJobResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\"B\n" +
 	"\x14ListSchedulesRequest\x12\x14\n" +
@@ -6420,11 +6480,12 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x15ListSchedulesResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x127\n" +
 	"\tschedules\x18\x02 \x03(\v2\x19.conclave.v1.ScheduleInfoR\tschedules\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x93\x01\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xb9\x01\n" +
 	"\fScheduleInfo\x12;\n" +
 	"\bschedule\x18\x01 \x01(\v2\x1f.conclave.v1.ScheduleJobRequestR\bschedule\x12\x1c\n" +
 	"\anext_ms\x18\x02 \x01(\x04H\x00R\x06nextMs\x88\x01\x01\x12\x1c\n" +
-	"\toverflows\x18\x03 \x01(\x04R\toverflowsB\n" +
+	"\toverflows\x18\x03 \x01(\x04R\toverflows\x12$\n" +
+	"\x0ewaits_for_room\x18\x04 \x01(\bR\fwaitsForRoomB\n" +
 	"\n" +
 	"\b_next_ms\"r\n" +
 	"\x11ListQueuesRequest\x12\x14\n" +
@@ -6435,7 +6496,7 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\x12ListQueuesResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12.\n" +
 	"\x06queues\x18\x02 \x03(\v2\x16.conclave.v1.QueueInfoR\x06queues\x12\x12\n" +
-	"\x04more\x18\x03 \x01(\bR\x04more\"\x8f\a\n" +
+	"\x04more\x18\x03 \x01(\bR\x04more\"\xab\a\n" +
 	"\tQueueInfo\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05ready\x18\x02 \x01(\x04R\x05ready\x12\x18\n" +
@@ -6464,7 +6525,8 @@ const file_conclave_v1_queue_proto_rawDesc = "" +
 	"\n" +
 	"group_rate\x18\x18 \x01(\v2\x16.conclave.v1.GroupRateR\tgroupRate\x12#\n" +
 	"\rpaused_groups\x18\x19 \x01(\x04R\fpausedGroups\x12.\n" +
-	"\x13rate_limited_groups\x18\x1a \x01(\x04R\x11rateLimitedGroupsB\x12\n" +
+	"\x13rate_limited_groups\x18\x1a \x01(\x04R\x11rateLimitedGroups\x12\x1a\n" +
+	"\bstopping\x18\x1b \x01(\x04R\bstoppingB\x12\n" +
 	"\x10_oldest_ready_ms\"&\n" +
 	"\x10ShowBatchRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\xeb\x02\n" +

@@ -68,6 +68,11 @@ type QueueClient interface {
 	Take(ctx context.Context, in *TakeJobsRequest, opts ...grpc.CallOption) (*TakeJobsResponse, error)
 	// Reports the outcome of claimed jobs, and can enqueue new ones in the same step. With new jobs
 	// it is atomic, and fails with STALE_CLAIMS if any claim has ended.
+	//
+	// A claim of a session can end while its handler runs: by a cancel, a timeout, an expiry or a
+	// reschedule. If it had a place in a group or under its queue's concurrency limit, that place stays
+	// taken until the session reports an outcome or a release for the stale claim, in a call that
+	// succeeds. It is freed anyway after the session's TTL or 30 s, whichever is less.
 	Finish(ctx context.Context, in *FinishJobsRequest, opts ...grpc.CallOption) (*FinishJobsResponse, error)
 	// Streams jobs to a worker as they become ready, and extends its claims on every request; for
 	// clients without a session. The first request carries `start`. When idle, send an empty request
@@ -86,8 +91,8 @@ type QueueClient interface {
 	// Deletes all unclaimed jobs of a queue, one batch per call: call again with the returned `after`
 	// and `up_to` until they are equal. Purged jobs are not retained.
 	Purge(ctx context.Context, in *PurgeQueueRequest, opts ...grpc.CallOption) (*PurgeQueueResponse, error)
-	// Schedules a recurring job. Replaces any schedule of the same name, keeping its run times if the
-	// rule is unchanged.
+	// Schedules a recurring job. Replaces its queue's schedule of the same name, keeping the run times
+	// if the rule is unchanged. Fails with NAME_IN_USE if the name belongs to another queue's schedule.
 	Schedule(ctx context.Context, in *ScheduleJobRequest, opts ...grpc.CallOption) (*ScheduleJobResponse, error)
 	// Deletes a schedule; jobs it enqueued remain.
 	Unschedule(ctx context.Context, in *UnscheduleJobRequest, opts ...grpc.CallOption) (*UnscheduleJobResponse, error)
@@ -487,6 +492,11 @@ type QueueServer interface {
 	Take(context.Context, *TakeJobsRequest) (*TakeJobsResponse, error)
 	// Reports the outcome of claimed jobs, and can enqueue new ones in the same step. With new jobs
 	// it is atomic, and fails with STALE_CLAIMS if any claim has ended.
+	//
+	// A claim of a session can end while its handler runs: by a cancel, a timeout, an expiry or a
+	// reschedule. If it had a place in a group or under its queue's concurrency limit, that place stays
+	// taken until the session reports an outcome or a release for the stale claim, in a call that
+	// succeeds. It is freed anyway after the session's TTL or 30 s, whichever is less.
 	Finish(context.Context, *FinishJobsRequest) (*FinishJobsResponse, error)
 	// Streams jobs to a worker as they become ready, and extends its claims on every request; for
 	// clients without a session. The first request carries `start`. When idle, send an empty request
@@ -505,8 +515,8 @@ type QueueServer interface {
 	// Deletes all unclaimed jobs of a queue, one batch per call: call again with the returned `after`
 	// and `up_to` until they are equal. Purged jobs are not retained.
 	Purge(context.Context, *PurgeQueueRequest) (*PurgeQueueResponse, error)
-	// Schedules a recurring job. Replaces any schedule of the same name, keeping its run times if the
-	// rule is unchanged.
+	// Schedules a recurring job. Replaces its queue's schedule of the same name, keeping the run times
+	// if the rule is unchanged. Fails with NAME_IN_USE if the name belongs to another queue's schedule.
 	Schedule(context.Context, *ScheduleJobRequest) (*ScheduleJobResponse, error)
 	// Deletes a schedule; jobs it enqueued remain.
 	Unschedule(context.Context, *UnscheduleJobRequest) (*UnscheduleJobResponse, error)

@@ -23,9 +23,9 @@ const (
 	Failed  State = "failed"
 	Dead    State = "dead"
 	Snoozed State = "snoozed"
-	// Requeued jobs failed after [conclave.ErrWorkerStopped], which uses no attempt.
+	// Requeued jobs are given back after [conclave.ErrWorkerStopped], whatever the handler returns. That uses no attempt.
 	Requeued State = "requeued"
-	// Lost means that the claim had ended, so nothing is reported.
+	// Lost means that the claim had ended, so the outcome does not count.
 	Lost State = "lost"
 )
 

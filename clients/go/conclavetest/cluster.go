@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"conclave.example/conclave"
+	"conclave.example/conclave/internal/stepping"
 )
 
 const (
@@ -33,7 +34,10 @@ const (
 // if the test process is killed.
 const script = `env | grep '^CONCLAVE_'; echo started; exec cat`
 
-var errPortInUse = errors.New("a port is in use")
+var (
+	errPortInUse = errors.New("a port is in use")
+	markAsTest   = stepping.MarkAsTest.(func(*conclave.Config))
+)
 
 // Options configures a cluster.
 type Options struct {
@@ -45,7 +49,7 @@ type Options struct {
 
 // Cluster is a running `conclave dev`, whose data is removed when it stops.
 type Cluster struct {
-	// Config reaches the cluster.
+	// Config reaches the cluster, even if CONCLAVE_NAMESPACE is set.
 	Config conclave.Config
 	// Env holds the variables, as NAME=VALUE, with which other processes reach the cluster.
 	Env []string
@@ -110,6 +114,7 @@ func launch(binary string, port int, options Options) (*Cluster, error) {
 		return nil, fmt.Errorf("conclavetest: cannot run %s: %w", binary, err)
 	}
 	c := &Cluster{command: command, input: input, cancel: cancel}
+	markAsTest(&c.Config)
 	defer time.AfterFunc(startTimeout, cancel).Stop()
 	if err := c.readSettings(output); err != nil {
 		c.Stop()

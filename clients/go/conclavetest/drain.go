@@ -38,6 +38,10 @@ var errFinished = errors.New("no job can run")
 // ErrTooManyAttempts means that [Drain] has reached [MaxAttempts] while jobs were still ready.
 var ErrTooManyAttempts = errors.New("conclavetest: too many attempts")
 
+// ErrRealCluster means that [Drain] has refused a cluster whose data may matter; see [AllowRealCluster].
+var ErrRealCluster = errors.New("conclavetest: Drain would use up the jobs of a real cluster, even those that are not due; " +
+	"get the client from conclavetest.NewClient, or pass conclavetest.AllowRealCluster()")
+
 // Drained tells what [Drain] has done.
 type Drained struct {
 	// Completed, Failed and Snoozed count attempts.
@@ -55,12 +59,17 @@ type DrainOption func(*drain)
 // MaxAttempts limits the attempts of all jobs together, including snoozes. The default is 1,000.
 func MaxAttempts(attempts int) DrainOption { return func(d *drain) { d.attemptsMax = attempts } }
 
+// AllowRealCluster lets Drain run on any cluster. By default it needs a `conclave dev` without `--data-dir`, as
+// from [Start] and [NewClient].
+func AllowRealCluster() DrainOption { return func(d *drain) { d.allowsReal = true } }
+
 type drain struct {
 	Drained
 	queue       conclave.Queue
 	name        string // the queue's
 	handler     conclave.Handler
 	attemptsMax int
+	allowsReal  bool
 	last        stepping.Attempt
 	// skippedMs is the time skipped so far, and postponedAt its value when each wait began.
 	skippedMs   uint64
@@ -80,7 +89,7 @@ type wait struct {
 //
 // Drain returns once no job can be claimed. It leaves blocked jobs, those of a paused queue or of a group whose
 // pause has no end, and those that a rate limit holds back for two seconds; see [Drained.Remaining]. Failed attempts
-// are in the result, and are not an error of Drain.
+// are in the result, and are not an error of Drain. It fails with [ErrRealCluster] unless the server is a temporary one.
 func Drain(ctx context.Context, queue conclave.Queue, handler conclave.Handler, options ...DrainOption) (Drained, error) {
 	d := &drain{queue: queue, name: nameOf(queue), handler: handler, attemptsMax: 1000, postponedAt: map[wait]uint64{}}
 	for _, option := range options {
@@ -98,7 +107,19 @@ func Drain(ctx context.Context, queue conclave.Queue, handler conclave.Handler, 
 
 func (d *drain) attempts() int { return d.Completed + d.Failed + d.Snoozed }
 
-func (d *drain) run(ctx context.Context) (err error) {
+func (d *drain) checkCluster(ctx context.Context) error {
+	if d.allowsReal {
+		return nil
+	}
+	status, err := pb.NewClusterClient(connOf(d.queue)).Status(ctx, &pb.StatusRequest{})
+	if err == nil && !status.Disposable {
+		return ErrRealCluster
+	}
+	return err
+}
+
+func (d *drain) run(ctx context.Context) error {
+	err := d.checkCluster(ctx)
 	for err == nil {
 		err = d.step(ctx)
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // readmeImports has those that the text tells the reader to add.
-const readmeImports = `"bytes"; "errors"; "log"; "net/http"; "strconv"; "time"; "conclave.example/conclave/conclavepb"`
+const readmeImports = `"bytes"; "errors"; "log"; "net/http"; "strconv"; "time"`
 
 func TestReadme(t *testing.T) {
 	t.Parallel()
@@ -41,7 +41,6 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"time"
 
 	"conclave.example/conclave"
 	"conclave.example/conclave/conclavepb"

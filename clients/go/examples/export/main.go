@@ -34,7 +34,7 @@ func export(ctx context.Context, job *conclave.Job) error {
 	for at.Done < at.Total {
 		// This stands for writing a row, which must be safe to repeat: a crash loses the latest progress.
 		if err := pause(ctx, 100*time.Millisecond); err != nil {
-			return err // nil would complete the job.
+			return err
 		}
 		at.Done++
 		if err := job.SetProgress(at); err != nil {
@@ -83,6 +83,10 @@ func run(ctx context.Context, args []string) error {
 	}
 	defer client.Close()
 	exports := client.Queue("exports")
+	// The group only names the owner, whose failed export must not halt the next.
+	if err := exports.Configure(ctx, conclave.QueueOptions{Unordered: new(true)}); err != nil {
+		return err
+	}
 	if isWorker {
 		// Without a timeout, a worker that is stopped would wait for the whole export.
 		return exports.Work(ctx, export, conclave.StopTimeout(time.Second))

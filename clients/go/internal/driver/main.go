@@ -147,8 +147,6 @@ func (d *driver) run(ctx context.Context, id, verb string, arguments []string) (
 		worker.abort()
 		<-worker.done
 		return "", nil
-	case "result":
-		return d.result(ctx, number(name), millis(arguments[1]))
 	case "try":
 		return d.try(ctx, name, millis(arguments[1]))
 	case "fill":
@@ -180,7 +178,7 @@ func (d *driver) run(ctx context.Context, id, verb string, arguments []string) (
 		d.command(name).abort()
 		return "", nil
 	}
-	return d.runOwners(ctx, verb, name, arguments[1:])
+	return d.runJobs(ctx, verb, name, arguments[1:])
 }
 
 func (d *driver) serve(ctx context.Context, c *command, queue string, jobs int) error {
@@ -199,6 +197,17 @@ func (d *driver) serve(ctx context.Context, c *command, queue string, jobs int) 
 			os.Exit(1)
 		case "hang":
 			select {}
+		case "linger":
+			d.count(context.Background(), queue+"-started")
+			<-ctx.Done()
+			time.Sleep(millis(argument))
+			d.count(context.Background(), queue+"-ended")
+		case "lock":
+			return d.client.WithLock(ctx, argument, func(ctx context.Context, _ *conclave.Lock) error {
+				d.count(ctx, queue+"-locked")
+				job.SetResult([]byte("done"))
+				return nil
+			})
 		case "sleep":
 			select {
 			case <-time.After(millis(argument)):
@@ -210,16 +219,6 @@ func (d *driver) serve(ctx context.Context, c *command, queue string, jobs int) 
 		job.SetResult([]byte("done"))
 		return nil
 	}, conclave.Concurrency(jobs), conclave.AbortOn(c.forced))
-}
-
-func (d *driver) result(ctx context.Context, job uint64, timeout time.Duration) (any, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	result, err := d.client.Queue("").Result(ctx, job) // A number is unique in the cluster.
-	if errors.Is(err, context.DeadlineExceeded) {
-		return nil, errors.New("WAIT_TIMEOUT")
-	}
-	return string(result), err
 }
 
 func (d *driver) try(ctx context.Context, name string, timeout time.Duration) (any, error) {

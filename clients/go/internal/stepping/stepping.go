@@ -1,9 +1,9 @@
-// Package stepping lets conclavetest run a queue's jobs one by one, without exporting that from package
-// conclave.
+// Package stepping lets conclavetest run a queue's jobs one by one, and mark a Config as that of a test's cluster,
+// without exporting that from package conclave.
 package stepping
 
 // Package conclave sets these functions. Their types mention that package, which this one cannot import.
-var WorkOnce, ConnOf, NameOf any
+var WorkOnce, ConnOf, NameOf, MarkAsTest any
 
 // Attempt is one run of a handler.
 type Attempt struct {
