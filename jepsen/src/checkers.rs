@@ -10,6 +10,7 @@ pub(crate) mod assignment;
 pub(crate) mod barriers;
 pub(crate) mod claim_timeouts;
 pub(crate) mod counted;
+pub(crate) mod dependencies;
 pub(crate) mod early_expiry;
 pub(crate) mod equal_state;
 pub(crate) mod fairness;

@@ -135,7 +135,25 @@ const NEEDED: &[(&str, &[&str])] = &[
         ],
     ),
     ("suspects", &["count-suspects-per-queue"]),
-    ("schedules", &["put-a-date-twice", "reset-the-schedule"]),
+    (
+        "schedules",
+        &[
+            "put-a-date-twice",
+            "reset-the-schedule",
+            "drop-a-run-without-room",
+        ],
+    ),
+    (
+        "dependencies",
+        &[
+            "free-a-place-at-once",
+            "ignore-a-stopped-worker",
+            "never-halt-by-default",
+            "restart-a-finished-batch",
+            "run-a-waiter-without-its-jobs",
+        ],
+    ),
+    ("sharing", &["grant-a-forced-lock-at-once"]),
     (
         "dispatch",
         &[

@@ -8,6 +8,7 @@ mod owners;
 mod rules;
 mod runtime;
 mod rust_driver;
+mod safe_calls;
 mod scene;
 mod silence;
 mod timestamps;
@@ -22,7 +23,9 @@ macro_rules! client {
                 $program, direct, Direct, [], [$($attribute)?],
                 succession leader_fails slots_moved slot_fails slot_hangs rolling_deployment
                 minimum_hold;
-                went_back pin_shared pin_moves pin_revoked pin_expired pin_restored holds
+                went_back pin_shared pin_moves pin_revoked pin_expired pin_restored holds;
+                own_queue result_not_kept puts_explained cancelled_job_stops stopped_job_returns
+                wait_ends_with_job lost_block_stops forced_holder_confirms drain_refused
             );
             way!($program, haproxy, Haproxy, [ignore = ".ci/run haproxy"], [ignore = ".ci/run haproxy"]);
             way!($program, nginx, Nginx, [ignore = ".ci/run nginx"], [ignore = ".ci/run nginx"]);
@@ -30,12 +33,12 @@ macro_rules! client {
     };
 }
 
-/// `$few` is the attribute of a few quick scenarios, and `$most` that of the others. `$owners` and
-/// `$timestamps` are scenarios to which a proxy makes no difference.
+/// `$few` is the attribute of a few quick scenarios, and `$most` that of the others. `$owners`,
+/// `$timestamps` and `$safe_calls` are scenarios to which a proxy makes no difference.
 macro_rules! way {
     (
         $program:ident, $module:ident, $way:ident, $few:tt, $most:tt
-        $(, $($owners:ident)+; $($timestamps:ident)+)?
+        $(, $($owners:ident)+; $($timestamps:ident)+; $($safe_calls:ident)+)?
     ) => {
         mod $module {
             // `.ci/soak` runs this group with the drivers of the last release.
@@ -55,6 +58,7 @@ macro_rules! way {
             );
             scenarios!($program, $way, owners: $most events_silent $($($owners)+)?);
             scenarios!($program, $way, timestamps: $most requests_shared $($($timestamps)+)?);
+            $(scenarios!($program, $way, safe_calls: $most $($safe_calls)+);)?
         }
     };
 }

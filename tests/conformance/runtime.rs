@@ -78,7 +78,7 @@ pub async fn many_results(subject: &Subject) {
     for _ in 0..3 {
         let put = scene.session.queue("q").put_all(vec![job(); 1_000]).await;
         for job in put.unwrap() {
-            waits.spawn(driver.send(format!("result {} 4000", job.number)).reply());
+            waits.spawn(driver.send(format!("result q {} 4000", job.number)).reply());
         }
     }
     // Far above the deadline, but less than a client takes that starts it only when a wait is sent.
@@ -88,7 +88,7 @@ pub async fn many_results(subject: &Subject) {
     }
 }
 
-/// A job that kills its process kills its neighbours twice, and then runs without them.
+/// A job that kills its process kills its neighbours once, and runs its last attempt without them.
 pub async fn crashing_job(subject: &Subject) {
     const ATTEMPTS: u32 = 2;
     let scene = Scene::new(subject).await;
@@ -103,7 +103,7 @@ pub async fn crashing_job(subject: &Subject) {
     let crashing = scene.put("q", "exit").await;
     let after = scene.put("q", "sleep 1000").await;
 
-    for _ in 0..=ATTEMPTS {
+    for _ in 0..ATTEMPTS {
         let mut driver = scene.driver(LONG).await;
         let _serving = driver.send("serve q 4");
         driver.exited().await;

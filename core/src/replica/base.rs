@@ -220,7 +220,7 @@ impl<M: Machine> Base<M> {
     }
 
     /// The highest apply version that this member accepts.
-    fn published_version(&self) -> u32 {
+    pub(super) fn published_version(&self) -> u32 {
         if self.config.hold_upgrade {
             self.apply_version().max(APPLY_VERSION_SERVED_MIN)
         } else {

@@ -4,7 +4,8 @@
 //! first applies the old log by its own rules, and then raises the version to that one. It does not
 //! wait for absent members, since all that can connect support it. Until then, it proposes nothing
 //! else, and no member serves clients. Only a leader that holds the upgrade resigns instead. A later
-//! version must wait until every member supports it.
+//! version must wait until every member supports it. Only a new cluster starts with the highest version
+//! that its first leader accepts, since it would otherwise run by older rules until its last member is up.
 //!
 //! A member stops at an unknown command, so a node accepts a newer command only once its version is
 //! active. Versions are activated by an entry, which any leader that could append the command has
@@ -77,7 +78,13 @@ fn supported<M: Machine>(base: &Base<M>, roster: &Roster) -> Option<u32> {
 
 /// The version that a cluster of this configuration switches to, if any.
 pub(super) fn next_version<M: Machine>(base: &Base<M>, roster: &Roster) -> Option<u32> {
-    let version = supported(base, roster).max(Some(APPLY_VERSION_SERVED_MIN));
+    let is_new = base.apply_version() == 0 && base.state.system().members().is_empty();
+    let lowest = if is_new {
+        base.published_version()
+    } else {
+        APPLY_VERSION_SERVED_MIN
+    };
+    let version = supported(base, roster).max(Some(lowest));
     version.filter(|version| *version > base.apply_version())
 }
 

@@ -205,18 +205,19 @@ impl Groups {
     }
 
     /// Takes a listing in which all due jobs count as ready, and leaves only those ready that may
-    /// certainly start.
-    pub(crate) fn startable(&self, due: &Listing) -> Listing {
+    /// certainly start. `stopping` has a group for each ended claim that keeps its place.
+    pub(crate) fn startable(&self, due: &Listing, stopping: &[String]) -> Listing {
         let mut listing = due.clone();
         for (number, job) in &mut listing {
-            if job.stage == Stage::Ready && !self.may_start(*number, &job.group, due) {
+            let stopping = stopping.iter().filter(|it| **it == job.group).count();
+            if job.stage == Stage::Ready && !self.may_start(*number, &job.group, due, stopping) {
                 job.stage = Stage::Blocked;
             }
         }
         listing
     }
 
-    fn may_start(&self, number: u64, name: &str, due: &Listing) -> bool {
+    fn may_start(&self, number: u64, name: &str, due: &Listing, stopping: usize) -> bool {
         let is_claimed = |job: &&Listed| matches!(job.stage, Stage::Claimed(_));
         let may_be_ahead = |other: u64, job: &Listed| match job.stage {
             Stage::Suspect if self.ordering.is_unordered => true,
@@ -226,7 +227,7 @@ impl Groups {
         let mut others = due.iter().filter(|(_, job)| job.group == name);
         let group = self.by_name.get(name);
         name.is_empty()
-            || jobs_of(due, name).filter(is_claimed).count() < self.concurrency(name)
+            || jobs_of(due, name).filter(is_claimed).count() + stopping < self.concurrency(name)
                 && !group.is_some_and(|group| group.may_wait(self.now_ms))
                 && !others.any(|(other, job)| may_be_ahead(*other, job))
     }

@@ -40,6 +40,8 @@ pub(crate) struct Key {
     pub(crate) session: Option<i64>,
     /// When it was last written, in log time.
     written_ms: u64,
+    /// If its holder was forced out: how long that gets to stop. Otherwise 0.
+    stopping_ms: u64,
 }
 
 /// A lock, and the token of a key in its queue.

@@ -36,6 +36,8 @@ pub(crate) struct Slots {
     members: BTreeMap<i64, bool>,
     owners: BTreeMap<u32, Owner>,
     former_owners: BTreeMap<u32, Owner>,
+    /// The slots that wait for their former owners to stop, and until when.
+    stopping: BTreeMap<u32, u64>,
     newest_token: u64,
     last_join_ms: u64,
     is_at_rest: bool,
@@ -53,7 +55,9 @@ impl Slots {
         for change in changes.values() {
             is_disturbed |= self.change(now_ms, change)?;
         }
-        let is_quiet = !is_disturbed && now_ms >= self.last_join_ms + SLOT_JOINS_GATHERED_MS;
+        let is_quiet = !is_disturbed
+            && self.stopping.is_empty()
+            && now_ms >= self.last_join_ms + SLOT_JOINS_GATHERED_MS;
         let was_at_rest = std::mem::take(&mut self.is_at_rest);
         if is_quiet && self.active() > 0 {
             self.check_shares()?;
@@ -85,8 +89,9 @@ impl Slots {
         }
         for (&(index, session), key) in &change.keys {
             match key {
+                Some(key) if key.is_delay => self.forced_out(index, now_ms, change)?,
                 Some(key) => self.written(index, session, key.token, change)?,
-                None => self.deleted(index, change)?,
+                None => self.deleted(index, now_ms, change)?,
             }
             is_disturbed |= key.is_none();
         }
@@ -105,6 +110,7 @@ impl Slots {
         let problem = match self.owners.get(&index) {
             Some(owner) if owner.token == token => return Ok(()),
             Some(_) => "it has an owner",
+            None if self.stopping.contains_key(&index) => "its former owner may still be stopping",
             None if index as usize >= self.count => "it is beyond the count",
             None if self.members.get(&session) != Some(&false) => "that is no active member",
             None if token <= self.newest_token => "its token is not the highest",
@@ -126,9 +132,29 @@ impl Slots {
         broken(OWNER, what)
     }
 
-    fn deleted(&mut self, index: u32, change: &Change) -> Verdict {
+    fn forced_out(&mut self, index: u32, now_ms: u64, change: &Change) -> Verdict {
         match self.owners.remove(&index) {
-            Some(owner) if change.frees(owner.session, owner.token) => {
+            Some(owner) if change.waits_for(owner.token) => {
+                self.former_owners.insert(index, owner);
+                self.stopping.insert(index, now_ms + change.stopping_ms);
+                Ok(())
+            }
+            owner => broken(TAKEN, format!("slot {index} was taken from {owner:?}")),
+        }
+    }
+
+    fn deleted(&mut self, index: u32, now_ms: u64, change: &Change) -> Verdict {
+        if let Some(until_ms) = self.stopping.remove(&index) {
+            let former = self.former_owners[&index];
+            if now_ms < until_ms && !change.ends_delay(former.session, former.token) {
+                return broken(TAKEN, format!("slot {index} has not waited for {former:?}"));
+            }
+            return Ok(());
+        }
+        match self.owners.remove(&index) {
+            Some(owner)
+                if change.frees(owner.session, owner.token) && !change.waits_for(owner.token) =>
+            {
                 self.former_owners.insert(index, owner);
                 Ok(())
             }

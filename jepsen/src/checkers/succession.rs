@@ -30,6 +30,10 @@ pub(crate) struct Change {
     pub(crate) resigned: Vec<u64>,
     /// The tokens that an operator force-released.
     pub(crate) forced: Vec<u64>,
+    /// How long a native holder among those gets to stop.
+    pub(crate) stopping_ms: u64,
+    /// The sessions whose close in this entry shows that their former holders have stopped.
+    pub(crate) closed: Vec<i64>,
     /// The successor's session, and the time that the leader gets.
     pub(crate) transfers: Vec<(i64, u64)>,
     /// The tokens of `step_down` events.
@@ -64,6 +68,17 @@ impl Change {
     pub(super) fn frees(&self, session: i64, token: u64) -> bool {
         let tokens = [&self.resigned, &self.forced];
         self.gone.contains(&session) || tokens.iter().any(|it| it.contains(&token))
+    }
+
+    /// Whether it ends the wait for a holder that was forced out. The expiry of its session does not
+    /// show that it has stopped.
+    pub(super) fn ends_delay(&self, session: i64, token: u64) -> bool {
+        self.frees(0, token) || self.closed.contains(&session)
+    }
+
+    /// Whether an operator forces out the native holder of this token, and its successor must wait.
+    pub(super) fn waits_for(&self, token: u64) -> bool {
+        self.stopping_ms != 0 && self.forced.contains(&token)
     }
 }
 
@@ -194,7 +209,7 @@ impl Succession {
                 Some(key) if key.token == self.queue[at].token => {
                     let is_forced_out = key.is_delay && self.queue[at].delay_until_ms.is_none();
                     return if is_forced_out {
-                        self.forced_out(now_ms, at)
+                        self.forced_out(now_ms, at, change)
                     } else {
                         Ok(())
                     };
@@ -234,9 +249,9 @@ impl Succession {
         Ok(())
     }
 
-    fn forced_out(&mut self, now_ms: u64, at: usize) -> Verdict {
+    fn forced_out(&mut self, now_ms: u64, at: usize, change: &Change) -> Verdict {
         let leader = &mut self.queue[at];
-        if leader.deadline_ms.is_none_or(|it| now_ms < it) {
+        if leader.deadline_ms.is_none_or(|it| now_ms < it) && !change.waits_for(leader.token) {
             return broken(EARLY, format!("{leader:?} was forced out at {now_ms} ms"));
         }
         leader.delay_until_ms = leader.campaign.map(|it| now_ms + it.ttl_ms);
@@ -247,8 +262,8 @@ impl Succession {
     fn removed(&mut self, now_ms: u64, at: usize, change: &Change) -> Verdict {
         let it = self.queue.remove(at);
         let is_freed = match it.delay_until_ms {
-            // The end of its session does not show that the former leader has stopped.
-            Some(_) => change.frees(0, it.token) || change.campaign.is_some(),
+            Some(_) => change.ends_delay(it.session, it.token) || change.campaign.is_some(),
+            None if change.waits_for(it.token) && !it.is_pinned() => false,
             None => change.frees(it.session, it.token),
         };
         let due_ms = match at {
@@ -319,7 +334,8 @@ impl Succession {
         let [leader, next, ..] = &self.queue[..] else {
             return None;
         };
-        let yields = !leader.is_pinned() && !leader.is_chosen && leader.deadline_ms.is_none();
+        let is_leaving = leader.deadline_ms.or(leader.delay_until_ms).is_some();
+        let yields = !leader.is_pinned() && !leader.is_chosen && !is_leaving;
         next.after(|it| it.preempt_after_ms)
             .filter(|_| yields && leader.priority() < next.priority())
     }

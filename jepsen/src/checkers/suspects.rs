@@ -1,8 +1,9 @@
 //! Checks the limits on what lost workers cost jobs. It counts runs and derives limits by itself.
 //!
 //! - No worker holds more suspects than one of them allows, in all its queues together.
-//! - A job dies only in its last attempt. If it was lost with others, it has run ten times by then.
-//! - A job with one attempt runs once. Any other runs ten times at most, or as often as it has attempts.
+//! - A job dies only in its last attempt, and runs no more often than it has attempts. If it has lost a
+//!   worker before, it runs that attempt as its worker's only suspect.
+//! - Before apply version 11, a job with several attempts that was lost with others ran up to ten times.
 //! - No worker waits beside a job that it may take, whether that is the first suspect or no suspect.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,11 @@ pub(crate) enum Fact {
         attempts_max: u32,
     },
     Done(u64),
-    SessionEnded(i64),
+    SessionEnded {
+        session: i64,
+        /// Whether no attempt is returned any more.
+        is_strict: bool,
+    },
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +57,7 @@ impl Suspects {
                 attempts_max,
             } => return self.claimed(number, session, attempts_max),
             Fact::Done(number) => drop(self.jobs.remove(&number)),
-            Fact::SessionEnded(session) => self.lost(session),
+            Fact::SessionEnded { session, is_strict } => self.lost(session, is_strict),
         }
         Ok(())
     }
@@ -74,7 +79,7 @@ impl Suspects {
         }
     }
 
-    fn lost(&mut self, session: i64) {
+    fn lost(&mut self, session: i64, is_strict: bool) {
         let suspects = self.limits_of(session).len();
         let lost = Vec::from_iter(
             self.jobs
@@ -83,10 +88,14 @@ impl Suspects {
         );
         let jobs = lost.len();
         for job in lost {
-            let is_spared = jobs > 1 && job.attempts_max > 1 && job.runs < RUNS_MAX;
+            let is_spared = !is_strict && jobs > 1 && job.attempts_max > 1 && job.runs < RUNS_MAX;
             (job.session, job.is_dead) = (None, job.runs >= job.attempts_max && !is_spared);
             let half = job.limit.map_or(jobs, |_| suspects) / 2;
-            job.limit = (job.runs > 1).then_some(half.max(1));
+            job.limit = if is_strict && job.runs + 1 >= job.attempts_max {
+                Some(1)
+            } else {
+                (job.runs > 1).then_some(half.max(1))
+            };
         }
     }
 

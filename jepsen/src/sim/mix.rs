@@ -70,11 +70,13 @@ pub(crate) enum Workload {
     Tenants,
     /// Workers that take from several queues, and crash.
     Suspects,
+    /// Groups and batches without settings, whose claims are cancelled and time out.
+    Dependencies,
 }
 
 /// These are drawn from a stream of their own, and not for the seeds that tests and planted bugs
 /// name. So they do not change what those seeds do.
-const ADDED: [Workload; 7] = [
+const ADDED: [Workload; 8] = [
     Workload::Succession,
     Workload::Slots,
     Workload::Backlog,
@@ -82,6 +84,7 @@ const ADDED: [Workload; 7] = [
     Workload::Status,
     Workload::Tenants,
     Workload::Suspects,
+    Workload::Dependencies,
 ];
 const NAMED_SEEDS: u64 = 100;
 
@@ -114,7 +117,7 @@ const APART: u64 = 80_000;
 
 /// A set of workloads.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Mix(u32);
+pub(crate) struct Mix(u64);
 
 impl Mix {
     /// Draws workloads in addition to the `required` ones.

@@ -7,6 +7,7 @@
 
 mod claims;
 mod crashes;
+mod dependencies;
 mod fleet;
 mod groups;
 mod guards;
@@ -88,6 +89,7 @@ pub(crate) struct Replay {
     queues: queues::Queues,
     claims: claims::Claims,
     crashes: crashes::Crashes,
+    dependencies: dependencies::Dependencies,
     fleet: fleet::Fleet,
     status: status::Status,
     pub(crate) safe_point: SafePoint,
@@ -118,6 +120,7 @@ impl Default for Replay {
             queues: queues::Queues::default(),
             claims: claims::Claims::default(),
             crashes: crashes::Crashes::default(),
+            dependencies: dependencies::Dependencies::default(),
             fleet: fleet::Fleet::default(),
             status: status::Status::default(),
             safe_point: SafePoint::default(),
@@ -331,6 +334,7 @@ impl Replay {
                         self.queues.command(command, outcome);
                         self.claims.command(command, outcome);
                         self.crashes.command(command, outcome);
+                        self.dependencies.command(command, outcome);
                     }
                     if let Some(command) = &whole.contention {
                         self.fleet.command(command);
@@ -358,6 +362,7 @@ impl Replay {
         self.claims.check(&self.state, applied)?;
         let quota_bytes = entry.stamp.map_or(0, |stamp| stamp.quota_bytes);
         let has_space = quota_bytes >= limits::QUOTA_BYTES_DEFAULT;
+        self.dependencies.check(&self.state, applied, has_space)?;
         self.queues.check(&self.state, applied, has_space)
     }
 

@@ -5,6 +5,7 @@ pub(super) mod barrier;
 pub(super) mod client;
 pub(super) mod counter;
 pub(super) mod crashes;
+pub(super) mod dependent;
 pub(super) mod disk_probe;
 pub(super) mod dispatch;
 pub(super) mod flood;

@@ -22,7 +22,6 @@
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::SUCCESSION_SINCE,
     ids::{Revision, SessionId},
     keyspace::Record,
     limits,

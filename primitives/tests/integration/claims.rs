@@ -1,6 +1,8 @@
 //! Tests of the suspects of apply version 8, and of the events of claims. The model in `queues` covers who gets which job.
 
+mod attempts;
 mod several_queues;
+mod stopping;
 mod suspects;
 
 use conclave_core::{

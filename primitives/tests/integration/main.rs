@@ -23,6 +23,7 @@ mod replay;
 mod safe_points;
 mod schedules;
 mod scripts;
+mod sequences;
 mod shared_locks;
 mod slots;
 mod space;

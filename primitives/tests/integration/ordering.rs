@@ -194,6 +194,7 @@ fn conflicting_options_reject_the_whole_command() {
     }
     let schedule = Command::Schedule(QueueSchedule {
         name: "s".to_owned(),
+        queue: String::new(),
         schedule: Some(JobSchedule {
             job: Some(staged("a", &[])),
             ..JobSchedule::default()

@@ -1,10 +1,15 @@
 //! Tests of schedules, with due times supplied as the leader's server would supply them.
 
-use conclave_primitives::queue::{Interval, Query, QueryResult, Which, more_dates};
+use conclave_core::apply_version::OWNED_SCHEDULES_SINCE;
+use conclave_primitives::queue::{
+    Conflict, Interval, Query, QueryResult, Rejection, Which, more_dates,
+};
 use conclave_proto::internal::{
     AcceptClocks, Horizon, JobSchedule, NewJob, NoSpace, Queue, QueueConfigure, QueueDates,
     QueuePurge, QueueSchedule, command::Body, queue_command::Command,
 };
+
+use proptest::prelude::*;
 
 use crate::harness::Driver;
 
@@ -36,6 +41,7 @@ impl World {
         };
         let declare = QueueSchedule {
             name: "s".into(),
+            queue: String::new(),
             schedule: Some(schedule),
         };
         self.0.queue(Command::Schedule(declare)).unwrap();
@@ -70,6 +76,22 @@ impl World {
             }
             self.0.pass(0);
         }
+    }
+
+    fn limit_jobs(&mut self, max: u64) {
+        let configure = QueueConfigure {
+            queue: "q".into(),
+            settings: Some(Queue {
+                jobs_max: Some(max),
+                ..Queue::default()
+            }),
+        };
+        self.0.queue(Command::Configure(configure)).unwrap();
+    }
+
+    fn stored(&self) -> Option<JobSchedule> {
+        let (mut schedules, _) = self.schedules(Query::Schedule("s".into()));
+        schedules.pop().map(|(_, schedule)| schedule)
     }
 
     fn set_clocks_ahead(&mut self, ms: u64) {
@@ -155,14 +177,7 @@ fn a_due_time_that_fired_early_does_not_fire_again() {
 #[test]
 fn a_full_queue_or_state_gets_no_jobs() {
     let mut world = World::new(5, true);
-    let configure = QueueConfigure {
-        queue: "q".into(),
-        settings: Some(Queue {
-            jobs_max: Some(2),
-            ..Queue::default()
-        }),
-    };
-    world.0.queue(Command::Configure(configure)).unwrap();
+    world.limit_jobs(2);
     (0..3).for_each(|_| world.pass(MINUTE_MS));
     assert_eq!(world.minutes(), [1, 2]);
     let alarm = |raised| Body::NoSpace(NoSpace { raised, member: 1 });
@@ -171,12 +186,93 @@ fn a_full_queue_or_state_gets_no_jobs() {
     world.0.run(alarm(false));
     world.pass(MINUTE_MS);
     assert_eq!(world.minutes(), [44]);
-    assert_eq!(
-        world.schedules(Query::Schedule("s".into())).0[0]
-            .1
-            .overflows,
-        41
-    );
+    assert_eq!(world.stored().unwrap().overflows, 41);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// Each step lets some seconds pass, and may then empty a queue that has room for one job.
+    #[test]
+    fn a_run_without_room_is_enqueued_later_like_one_that_an_outage_has_missed(
+        skips_missed: bool,
+        steps in prop::collection::vec((1..150_u64, prop::bool::weighted(0.4)), 1..20),
+    ) {
+        let mut world = World::new(OWNED_SCHEDULES_SINCE, skips_missed);
+        world.limit_jobs(1);
+        let mut ran = Vec::new();
+        for (seconds, is_drained) in steps {
+            world.pass(seconds * 1_000);
+            if is_drained {
+                ran.extend(world.minutes());
+            }
+        }
+        world.limit_jobs(0);
+        world.pass(MINUTE_MS);
+        ran.extend(world.minutes());
+        let last = world.0.now / MINUTE_MS;
+        prop_assert!(ran.is_sorted_by(|earlier, later| earlier < later));
+        prop_assert_eq!(ran.last(), Some(&last));
+        prop_assert!(skips_missed || ran.len() as u64 == last, "{ran:?}");
+    }
+}
+
+#[test]
+fn a_run_without_room_is_tried_ever_less_often_until_it_fits() {
+    let mut world = World::new(OWNED_SCHEDULES_SINCE, false);
+    world.limit_jobs(1);
+    (0..2).for_each(|_| world.pass(MINUTE_MS));
+    let before = world.0.state.keyspace().revision();
+    (0..600).for_each(|_| drop(world.0.pass(1_000)));
+    let tries = world.0.state.keyspace().revision() - before;
+    assert!((10..40).contains(&tries), "{tries}");
+    assert_eq!(world.minutes(), [1]);
+    world.pass(MINUTE_MS);
+    assert_eq!(world.minutes(), [2]);
+    assert_eq!(world.stored().unwrap().overflows, 0);
+}
+
+#[test]
+fn a_run_waits_for_the_end_of_the_alarm_and_only_later_runs_replace_it() {
+    let mut world = World::new(OWNED_SCHEDULES_SINCE, true);
+    let alarm = |raised| Body::NoSpace(NoSpace { raised, member: 1 });
+    world.0.run(alarm(true));
+    (0..3).for_each(|_| world.pass(MINUTE_MS));
+    world.0.run(alarm(false));
+    world.pass(1_000);
+    assert_eq!(world.minutes(), [3]);
+    let stored = world.stored().unwrap();
+    assert_eq!((stored.overflows, stored.retry_ms), (2, 0));
+}
+
+#[test]
+fn a_schedule_belongs_to_its_queue() {
+    let change = |queue: &str, is_declared: bool| {
+        let schedule = JobSchedule {
+            job: Some(NewJob {
+                queue: queue.into(),
+                ..NewJob::default()
+            }),
+            every_ms: MINUTE_MS,
+            ..JobSchedule::default()
+        };
+        Command::Schedule(QueueSchedule {
+            name: "s".into(),
+            queue: if is_declared { "" } else { queue }.into(),
+            schedule: is_declared.then_some(schedule),
+        })
+    };
+    let mut before_switch = World::new(OWNED_SCHEDULES_SINCE - 1, true);
+    before_switch.0.queue(change("other", true)).unwrap();
+
+    let mut world = World::new(OWNED_SCHEDULES_SINCE, true);
+    let taken = Rejection::Conflict(Conflict::ScheduleOfOtherQueue, "q".into());
+    assert_eq!(world.0.queue(change("other", true)), Err(taken));
+    world.0.queue(change("other", false)).unwrap();
+    assert_eq!(world.stored().unwrap().job.unwrap().queue, "q");
+    world.0.queue(change("q", false)).unwrap();
+    assert_eq!(world.stored(), None);
+    world.0.queue(change("other", true)).unwrap();
 }
 
 #[test]

@@ -27,7 +27,7 @@ use conclave_proto::internal::{
 use proptest::{prelude::*, sample::Index};
 
 use self::model::{Accepted, Companion, Effect, Model, NOT_HOLDER, Response, Value, Who};
-use crate::harness::{Driver, Step, lock_event, lock_result};
+use crate::harness::{Driver, lock_event, lock_result};
 
 const LOCKS: [&str; 3] = ["a", "a/b", "c"];
 const SESSIONS: usize = 4;
@@ -185,7 +185,15 @@ impl World {
         checks::all(&self.driver.state, &self.model);
     }
 
-    fn acquire(&mut self, locks: &[(Who, Mode)], terms: Terms) {
+    fn acquire(&mut self, locks: &[(Who, Mode)], mut terms: Terms) {
+        // A shared try is judged while its own former key is still there.
+        let is_awaited = |who| self.model.get(who).is_some_and(|it| it.is_awaited());
+        if locks
+            .iter()
+            .any(|(who, mode)| mode.is_shared() && is_awaited(*who))
+        {
+            terms.wait_ms = terms.wait_ms.filter(|ms| *ms != 0);
+        }
         let Who { session, owner, .. } = locks[0].0;
         let (number, tag) = match self.number % 5 {
             0 => (0, self.tag()),
@@ -199,7 +207,10 @@ impl World {
             wait_until: self.deadline(terms.wait_ms),
             delay_until: None,
         };
-        let expected = self.model.acquire(locks, &value, terms.wait_ms == Some(0));
+        let keys = Vec::from_iter(locks.iter().map(|(who, _)| *who));
+        let expected = self.model.asking(&keys, |it| {
+            it.acquire(locks, &value, terms.wait_ms == Some(0))
+        });
         let set = LockAcquireSet {
             locks: locks.iter().map(spec).collect(),
             session_id: session.0,
@@ -246,7 +257,9 @@ impl World {
             is_candidate: false,
             wait_until: None,
         };
-        let expected = self.model.acquire_plain(who, companion);
+        let expected = self
+            .model
+            .asking(&[who], |it| it.acquire_plain(who, companion));
         let acquire = LockAcquire {
             plain: true,
             tag: self.tag(),
@@ -261,7 +274,9 @@ impl World {
             is_candidate: true,
             wait_until: self.deadline(wait_ms),
         };
-        let expected = self.model.campaign(who, companion, wait_ms == Some(0));
+        let expected = self
+            .model
+            .asking(&[who], |it| it.campaign(who, companion, wait_ms == Some(0)));
         let campaign = ElectCampaign {
             name: who.lock.to_owned(),
             session_id: who.session.0,
@@ -413,6 +428,12 @@ impl World {
 
     fn end(&mut self, slot: usize, reason: EndReason) {
         let Session { id, attachment, .. } = self.sessions[slot];
+        let mut effects = Vec::new();
+        if reason == EndReason::Closed {
+            self.model.confirm_stops(id);
+            effects = self.model.settle(&self.before, &Rejection::Cancelled, None);
+            self.before = self.model.clone();
+        }
         self.model.end(id, reason);
         self.ended.push((id, reason));
         self.waits.retain(|(session, ..)| *session != id);
@@ -423,8 +444,13 @@ impl World {
                 attachment,
             })),
         };
-        let loss = Some(LossReason::SessionEnded(reason));
-        self.compare(step, &Ok(Accepted::Done), loss);
+        assert_eq!(response(step.outcome.map(|it| it.body)), Ok(Accepted::Done));
+        let (why, loss) = (
+            Rejection::SessionEnded(reason),
+            LossReason::SessionEnded(reason),
+        );
+        effects.extend(self.model.settle(&self.before, &why, Some(&loss)));
+        self.compare_effects(step.applied, effects);
         self.sessions[slot] = self.open();
     }
 
@@ -488,17 +514,12 @@ impl World {
         self.compare_effects(applied, expected);
     }
 
+    /// `loss` is why the command removes contenders; `None` if their clients gave up.
     fn run(&mut self, body: Body, expected: &Response, loss: Option<LossReason>) {
         let step = self.driver.run(body);
-        self.compare(step, expected, loss);
-    }
-
-    /// `loss` is why the command removes contenders; `None` if their clients gave up.
-    fn compare(&mut self, step: Step, expected: &Response, loss: Option<LossReason>) {
         assert_eq!(&response(step.outcome.map(|it| it.body)), expected);
         let wait_ended = match loss.clone() {
             None => Rejection::Cancelled,
-            Some(LossReason::SessionEnded(reason)) => Rejection::SessionEnded(reason),
             Some(loss) => Rejection::PlaceLost(loss),
         };
         let effects = self.model.settle(&self.before, &wait_ended, loss.as_ref());
@@ -629,6 +650,7 @@ fn action() -> impl Strategy<Value = Action> {
         2 => (0..SESSIONS, reason).prop_map(|(slot, reason)| Action::End(slot, reason)),
         4 => prop::collection::vec(edit, 1..4).prop_map(Action::Txn),
         4 => (0..12u64).prop_map(Action::Pass),
+        1 => (0..12u64).prop_map(|ms| Action::Pass(model::STOPPING_MS - ms)),
     ]
 }
 

@@ -146,6 +146,7 @@ fn next(_: usize) -> SequenceCommand {
 fn schedule(at: usize) -> QueueCommand {
     of_queue(Command::Schedule(QueueSchedule {
         name: at.to_string(),
+        queue: String::new(),
         schedule: Some(JobSchedule {
             job: Some(job("scheduled", 0)),
             every_ms: 1_000,

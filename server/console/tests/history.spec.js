@@ -22,7 +22,7 @@ test("who held this lock at that time, and who forced it?", async ({ ui, cluster
   };
   const token = await cluster.lock("deploy", ann);
   const ofAnn = await pause();
-  await cluster.call("v1/lock/force_release", { name: "deploy", token, reason: "it was stuck" });
+  await cluster.call("v1/lock/force_release", { name: "deploy", token, reason: "it was stuck", skip_delay: true });
   const ofNobody = await pause();
   const next = await cluster.lock("deploy", bob);
   const ofBob = await pause();

@@ -18,9 +18,11 @@ test("a lock shows its holder and waiters in order, and is released with a reaso
   await ui.audit();
   await ui.page.keyboard.press("Escape");
   await ui.act("Force release deploy", "Take deploy from ann", { Reason: "it is stuck" });
+  await expect(ui.card("Holders").locator(".badge")).toContainText("delay");
+  const release = () => cluster.call("v1/lock/release", { name: "deploy", session_id: ann, token });
+  expect((await release()).lost).toBe(true);
   await expect(ui.row("Force release")).toContainText("eve");
-  const stale = cluster.call("v1/lock/release", { name: "deploy", session_id: ann, token });
-  await expect(stale).rejects.toThrow("it is stuck");
+  await expect(release()).rejects.toThrow("it is stuck");
 });
 
 test("a forced release does not hit a later holder", async ({ ui, cluster }) => {
@@ -122,6 +124,8 @@ test("semaphores, sets and lock-delays are explained and released", async ({ ui,
   await ui.open("lock", { name: "data" });
   await expect(ui.main).toContainText("lost another lock of its set");
   await ui.act("Force release data", "data", { Reason: "test" });
+  await expect(ui.card("Holders").locator(".badge")).toContainText("delay");
+  await ui.act("Force release data", "data", { Reason: "it has stopped" });
   await expect(ui.main).toContainText("This lock is free");
 
   await ui.open("lock", { name: "delayed" });

@@ -111,7 +111,7 @@ test("an instance stays drained while it is absent, until it is resumed", async 
 
 test("a bench shows its time and reason, and those who may write can end it", async ({ ui, cluster }) => {
   await joinOneSlot(cluster, "bob");
-  await cluster.call("v1/lock/force_release", { name: "shards/0", reason: "stuck" });
+  await cluster.call("v1/lock/force_release", { name: "shards/0", reason: "stuck", skip_delay: true });
   await cluster.enableAuth();
   await cluster.addUser("ann", { READ: ["shards/"] });
   await ui.openAs("ann");

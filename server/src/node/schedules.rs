@@ -213,6 +213,16 @@ mod tests {
     }
 
     #[test]
+    fn the_form_of_quartz_works_with_named_weekdays_and_stored_numbers_keep_their_meaning() {
+        let last_fridays = ["2026-04-24T17:45Z", "2026-05-29T17:45Z"];
+        assert_next(&declared("0 45 17 ? * FRI#L *", ""), NOON, last_fridays);
+        let third_fridays = ["2026-04-17T09:00Z", "2026-05-15T09:00Z"];
+        assert_next(&declared("0 0 9 ? * FRI#3", ""), NOON, third_fridays);
+        let last_saturdays = ["2026-03-28T17:45Z", "2026-04-25T17:45Z"];
+        assert_next(&stored("0 45 17 ? * 6L *", "", 0), NOON, last_saturdays);
+    }
+
+    #[test]
     fn missed_runs_are_all_caught_up_or_only_the_last_one() {
         let (every, now) = (stored("", "", HOUR_MS), "2026-03-28T17:00:01Z");
         assert_next(&every, now, ["2026-03-28T13:00Z", "2026-03-28T14:00Z"]);
@@ -238,6 +248,9 @@ mod tests {
             ("0 */36 * * *", "", 0, "step 36"),
             ("0 0 0 1 1 * 2025", "", 0, "in the future"),
             ("0 0 30 2 *", "", 0, "in the future"),
+            ("0 45 17 ? * 6L *", "", 0, "FRI#L"),
+            ("0 0 9 ? * 2-6", "", 0, "`2-6`"),
+            ("0 0 9 ? * MON,6#3", "", 0, "names of weekdays"),
         ] {
             let problem = checked(stored(cron, zone, every_ms), ms(NOON)).unwrap_err();
             assert!(problem.to_string().contains(reason), "{problem}");

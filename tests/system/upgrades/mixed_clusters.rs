@@ -13,7 +13,7 @@ use std::{
 
 use conclave_client::{Client, Delete, Get, KeyRange, Op, Put, Txn};
 use conclave_harness::{
-    Cluster, Directory, binary,
+    Cluster, Directory, Environment, binary,
     releases::{APPLY_VERSION, LAST_APPLY_VERSION, LAST_RELEASE, UPGRADE_SWITCHES, released},
 };
 use conclave_testkit::eventually;
@@ -116,15 +116,24 @@ async fn write(writer: usize, client: Client, stop: Arc<AtomicBool>, written: Ar
     }
 }
 
+/// A cluster of the last release, in which all members but the first are upgraded.
+async fn with_one_old_member(name: &str, flags: Environment) -> Cluster {
+    let released = &*released(LAST_RELEASE);
+    let mut cluster = Cluster::start_programs(Directory::new(name), &[released; 3], flags);
+    for node in 1..3 {
+        reach_version(&cluster, node, LAST_APPLY_VERSION).await;
+        replace(&mut cluster, node, binary()).await;
+    }
+    cluster
+}
+
 #[tokio::test]
 #[ignore = ".ci/run upgrades"]
 async fn servers_of_the_last_release_and_current_ones_have_equal_states() {
-    let (released, current) = (&*released(LAST_RELEASE), binary());
     let flags = Box::new(|_, command: &mut Command| {
         command.args(FLAGS);
     });
-    let directory = Directory::new("mixed");
-    let mut cluster = Cluster::start_programs(directory, &[released, current, current], flags);
+    let mut cluster = with_one_old_member("mixed", flags).await;
     let work = Work::start(&cluster);
     for leader in [0, 1] {
         make_leader(&cluster, leader).await;
@@ -218,13 +227,7 @@ async fn status_at(cluster: &Cluster, node: usize) -> Value {
 #[ignore = ".ci/run upgrades"]
 async fn status_names_the_release_of_each_member() {
     const VERSION: &str = env!("CARGO_PKG_VERSION");
-    let (released, current) = (released(LAST_RELEASE), binary());
-    let directory = Directory::new("upgrade-status");
-    let mut cluster = Cluster::start_programs(
-        directory,
-        &[&released, current, current],
-        Box::new(|_, _| ()),
-    );
+    let mut cluster = with_one_old_member("upgrade-status", Box::new(|_, _| ())).await;
     let shows = async |cluster: &Cluster, version: &str| {
         eventually(version, || async {
             let server = status_at(cluster, 1).await;
@@ -247,7 +250,7 @@ async fn status_names_the_release_of_each_member() {
     let note = format!("with apply version {in_force} in force: n0 runs {LAST_RELEASE} and");
     assert!(table.stderr.contains(&note), "{table:?}");
 
-    replace(&mut cluster, 0, current).await;
+    replace(&mut cluster, 0, binary()).await;
     shows(&cluster, VERSION).await;
     eventually("a finished upgrade", || async {
         let table = cluster.run(["status"]).await;

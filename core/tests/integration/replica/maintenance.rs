@@ -152,13 +152,24 @@ fn the_minimum_match_index_never_exceeds_the_last_entry() {
 }
 
 #[test]
-fn only_the_served_apply_version_is_raised_to_without_every_member() {
-    VERSION_MAX.set(NEXT_VERSION);
+fn a_new_cluster_starts_with_the_newest_apply_version_although_a_member_is_absent() {
     let mut cluster = Cluster::new(3);
     // All members must know each other before any may vote.
     cluster.run_ms(100);
     cluster.cut.push(NodeId(2));
     cluster.run_ms(3_000);
+    assert_eq!(
+        apply_version_of(&cluster, cluster.leader()),
+        APPLY_VERSION_LATEST
+    );
+}
+
+#[test]
+fn only_the_served_apply_version_is_raised_to_without_every_member() {
+    VERSION_MAX.set(NEXT_VERSION);
+    let mut cluster = with_old_logs(&[]);
+    cluster.cut.push(NodeId(2));
+    cluster.run_ms(4_000);
     let leader = cluster.leader();
     let version = |cluster: &Cluster| {
         let state = cluster.nodes[&leader].replica.state();
@@ -183,21 +194,9 @@ fn only_the_served_apply_version_is_raised_to_without_every_member() {
 #[test]
 fn one_member_that_holds_the_upgrade_keeps_the_apply_version_of_the_cluster() {
     VERSION_MAX.set(NEXT_VERSION);
-    let mut cluster = Cluster::new(3);
     let id = NodeId(2);
-    let log = cluster.nodes[&id].log.clone();
-    let holds = Config {
-        hold_upgrade: true,
-        ..config(&log, 1)
-    };
-    let now = Now {
-        boot_us: 0,
-        date_ms: 0,
-    };
-    let state = State::new(log.identity.cluster);
-    let holding = whole_log_replica(holds, log.clone(), Some(state), now);
-    cluster.nodes.insert(id, Node::with(holding, log));
-    cluster.run_ms(4_000);
+    let mut cluster = with_old_logs(&[id]);
+    cluster.run_ms(10_000);
     let version = |cluster: &Cluster| {
         let state = cluster.nodes[&cluster.leader()].replica.state();
         state.system().apply_version()

@@ -48,7 +48,7 @@ fn entry(groups: &mut Groups, now_ms: u64, facts: &[Fact]) -> Result<(), &'stati
 }
 
 fn has_ready_job(groups: &Groups, stages: &[Stage]) -> bool {
-    let jobs = groups.startable(&listing(stages));
+    let jobs = groups.startable(&listing(stages), &[]);
     jobs.values().any(|job| job.stage == Stage::Ready)
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Acquire, Key, Mode, Place, Request, SharedLocks, Standing, WAKEUPS};
-use crate::checkers::{Verdict, broken};
+use crate::checkers::{Verdict, Violation, broken};
 
 /// A key left its queue without a reason, or stayed despite one.
 const PLACES: &str = "places";
@@ -18,7 +18,11 @@ pub(crate) enum Cause {
     Forced {
         place: Place,
         skips_delay: bool,
+        /// How long a native holder gets to stop.
+        stopping_ms: u64,
     },
+    /// This session has asked for a lock.
+    Asked(i64),
     /// A put or delete of the keys with this prefix.
     Written(Bytes),
     SessionClosed(i64),
@@ -28,7 +32,15 @@ pub(crate) enum Cause {
 
 impl Cause {
     fn concerns(&self, place: Place, key: &Key, request: &Request) -> bool {
+        let has_stopped = |session: i64| {
+            let acquire = &request.acquire;
+            key.stopping_ms != 0
+                && acquire.delay_ms == 0
+                && acquire.id.is_some_and(|id| id.0 == session)
+        };
         match self {
+            Self::Asked(session) | Self::SessionClosed(session) if has_stopped(*session) => true,
+            Self::Asked(_) => false,
             Self::Released(token) => *token == place.1,
             Self::Cancelled(id) => request.acquire.id == Some(*id),
             Self::Forced { place: forced, .. } => *forced == place,
@@ -51,6 +63,18 @@ impl Cause {
         )
     }
 
+    /// How long the holder of this request gets to stop.
+    fn stopping_ms(&self, request: &Request) -> u64 {
+        match self {
+            Self::Forced {
+                skips_delay: false,
+                stopping_ms,
+                ..
+            } if request.acquire.id.is_some() => *stopping_ms,
+            _ => 0,
+        }
+    }
+
     fn leaves_delay(&self) -> bool {
         match self {
             Self::Forced { skips_delay, .. } => !skips_delay,
@@ -68,7 +92,8 @@ impl SharedLocks {
     }
 
     fn is_delay_over(&self, key: &Key, request: &Request) -> bool {
-        key.session.is_none() && self.now_ms > key.written_ms + request.acquire.delay_ms
+        key.session.is_none()
+            && self.now_ms > key.written_ms + request.acquire.delay_ms.max(key.stopping_ms)
     }
 
     pub(super) fn put(
@@ -78,8 +103,9 @@ impl SharedLocks {
         name: Bytes,
         session: Option<i64>,
     ) -> Verdict {
+        let mut stopping_ms = 0;
         match (self.keys.contains_key(&place), session) {
-            (true, None) => self.begin_delay(revision, place)?,
+            (true, None) => stopping_ms = self.begin_delay(revision, place)?,
             (true, Some(_)) => self.overwritten(place)?,
             // A key that no known request created is an etcd client's.
             (false, _) => {
@@ -95,20 +121,26 @@ impl SharedLocks {
             name,
             session,
             written_ms,
+            stopping_ms,
         };
         self.keys.insert(place, key);
         self.note_disturbance(place);
         Ok(())
     }
 
-    fn begin_delay(&mut self, revision: u64, place: Place) -> Verdict {
+    /// Returns how long its holder gets to stop.
+    fn begin_delay(&mut self, revision: u64, place: Place) -> Result<u64, Violation> {
         let request = &self.requests[&place.1];
         if !(request.was_granted() && self.causes_of(place).any(Cause::leaves_delay)) {
-            return broken(PLACES, format!("{place:?} became a delay: {request:?}"));
+            broken(PLACES, format!("{place:?} became a delay: {request:?}"))?;
         }
+        let stopping_ms = self
+            .causes_of(place)
+            .map(|it| it.stopping_ms(request))
+            .max();
         self.coverage.delays += 1;
         self.end_request(revision, place);
-        Ok(())
+        Ok(stopping_ms.unwrap_or(0))
     }
 
     /// Only a single exclusive contender keeps its place. It becomes an etcd client's key.
@@ -132,8 +164,9 @@ impl SharedLocks {
             Standing::Waits => request.is_overdue(self.now_ms) || causes().next().is_some(),
             Standing::Left => true,
             Standing::Holds(_) | Standing::Held(..) => {
-                causes().any(|cause| request.acquire.delay_ms == 0 || !cause.leaves_delay())
-                    || self.is_delay_over(key, request)
+                causes().any(|it| {
+                    request.acquire.delay_ms + it.stopping_ms(request) == 0 || !it.leaves_delay()
+                }) || self.is_delay_over(key, request)
             }
         };
         if !has_reason {

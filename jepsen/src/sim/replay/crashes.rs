@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use conclave_core::{
-    ids::Revision,
+    apply_version::STRICT_ATTEMPTS_SINCE,
+    ids::{Revision, SessionId},
     machine::Outcome,
     replica::{Answer, AnswerBody, SessionEventBody},
     state::{Applied, State},
@@ -80,8 +81,10 @@ impl Crashes {
             .events
             .iter()
             .filter(|it| matches!(it.body, SessionEventBody::SessionEnded(_)));
+        let is_strict = state.system().apply_version() >= STRICT_ATTEMPTS_SINCE;
+        let ended = |SessionId(session)| Fact::SessionEnded { session, is_strict };
         self.facts
-            .extend(ends.map(|it| (it.revision, Fact::SessionEnded(it.session.0))));
+            .extend(ends.map(|it| (it.revision, ended(it.session))));
         self.facts.sort_by_key(|(revision, _)| *revision);
         self.facts
             .drain(..)

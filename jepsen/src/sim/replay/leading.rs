@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use conclave_core::{
+    apply_version::STOPPING_HOLDERS_SINCE,
     ids::Revision,
     keyspace::Event,
     machine::Outcome,
     replica::{Answer, AnswerBody, SessionEventBody},
+    session::EndReason,
     state::{Applied, State},
 };
 use conclave_primitives::{
@@ -32,6 +34,8 @@ use crate::{
 /// The changes of an entry, by revision.
 #[derive(Debug, Default)]
 struct Excerpt {
+    /// Whether a successor waits for a holder that an operator forces out.
+    waits_for_holders: bool,
     election: BTreeMap<Revision, Change>,
     slots: BTreeMap<Revision, Change>,
 }
@@ -44,7 +48,10 @@ pub(super) fn check(
     commands: &[Command],
     applied: &Applied<Coordinator>,
 ) -> Verdict {
-    let mut excerpt = Excerpt::default();
+    let mut excerpt = Excerpt {
+        waits_for_holders: state.system().apply_version() >= STOPPING_HOLDERS_SINCE,
+        ..Excerpt::default()
+    };
     let commands = commands.iter().filter(|command| command.origin.is_some());
     for (command, (_, outcome)) in commands.zip(&applied.outcomes) {
         excerpt.command(command, outcome);
@@ -101,7 +108,10 @@ impl Excerpt {
             (Contention::ElectResign(it), _) => self.at(at, it.name)?.resigned.push(it.token),
             (Contention::LockCancel(it), _) => self.at(at, it.name)?.gone.push(it.session_id),
             (Contention::LockForceRelease(it), Reply::ForceReleased(holder)) => {
-                self.at(at, it.name)?.forced.push(holder.token);
+                let waits = self.waits_for_holders && !it.skip_delay;
+                let change = self.at(at, it.name)?;
+                change.forced.push(holder.token);
+                change.stopping_ms = if waits { TTL_MS } else { 0 };
             }
             (Contention::ElectTransfer(it), Reply::Transferring(transfer)) => {
                 let successor = session_of(&transfer.successor)?;
@@ -149,8 +159,12 @@ impl Excerpt {
         }
         for event in &applied.events {
             match &event.body {
-                SessionEventBody::SessionEnded(_) => {
+                SessionEventBody::SessionEnded(reason) => {
+                    let confirms = self.waits_for_holders && *reason == EndReason::Closed;
                     for changes in [&mut self.election, &mut self.slots] {
+                        for change in changes.values_mut().filter(|_| confirms) {
+                            change.closed.push(event.session.0);
+                        }
                         let change = changes.entry(event.revision).or_default();
                         change.gone.push(event.session.0);
                     }

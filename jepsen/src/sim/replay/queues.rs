@@ -266,7 +266,9 @@ impl Queues {
             // The checker decides by itself which jobs are blocked.
             let due = listing(state, queue, |_| false);
             groups.entry(now_ms, &facts, &due, has_space)?;
-            workers.entry(state, &facts, &groups.startable(&due))?;
+            let stopping = super::dependencies::stopping(state, queue);
+            let stopping = Vec::from_iter(stopping.map(|(_, group)| group));
+            workers.entry(state, &facts, &groups.startable(&due, &stopping))?;
             groups.records(&groups::with_records(state, queue))?;
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use conclave_core::{
+    apply_version::STOPPING_HOLDERS_SINCE,
     ids::{Revision, SessionId},
     keyspace::Event,
     machine::Outcome,
@@ -15,6 +16,7 @@ use conclave_primitives::{
     Coordinator,
     contention::{Event as LockEvent, Rejection, Reply},
     coordinator,
+    name::session_of,
 };
 use conclave_proto::internal::{
     Command, LockSpec, PrimitiveCommand, Request,
@@ -29,13 +31,18 @@ use crate::{
         barriers::{Barriers, Party},
         shared_locks::{Acquire, Cause, Fact, Mode, SharedLocks},
     },
-    sim::workloads::{barrier::end_of, sets::lock_of},
+    sim::workloads::{
+        barrier::end_of,
+        sets::{TTL_MS, lock_of},
+    },
 };
 
 /// The parts of an entry that concern these checkers.
 #[derive(Debug, Default)]
 struct Excerpt {
     now_ms: u64,
+    /// How long a holder that is forced out gets to stop.
+    stopping_ms: u64,
     causes: Vec<Cause>,
     /// Facts from commands. A duplicate of a command repeats them, with the original revision.
     facts: Vec<(Revision, Fact)>,
@@ -52,7 +59,7 @@ pub(super) fn check(
     commands: &[Command],
     applied: &Applied<Coordinator>,
 ) -> Verdict {
-    let mut excerpt = Excerpt::new(state.system().log_time(), commands, applied);
+    let mut excerpt = Excerpt::new(state, commands, applied);
     sharing.begin_entry(excerpt.now_ms, std::mem::take(&mut excerpt.causes));
     for revision in before..=state.keyspace().revision() {
         let mut facts = Vec::new();
@@ -76,9 +83,15 @@ pub(super) fn check(
 }
 
 impl Excerpt {
-    fn new(now_ms: u64, commands: &[Command], applied: &Applied<Coordinator>) -> Self {
+    fn new(
+        state: &State<Coordinator>,
+        commands: &[Command],
+        applied: &Applied<Coordinator>,
+    ) -> Self {
+        let waits_for_holders = state.system().apply_version() >= STOPPING_HOLDERS_SINCE;
         let mut excerpt = Self {
-            now_ms,
+            now_ms: state.system().log_time(),
+            stopping_ms: if waits_for_holders { TTL_MS } else { 0 },
             ..Self::default()
         };
         let commands = commands.iter().filter(|command| command.origin.is_some());
@@ -139,6 +152,8 @@ impl Excerpt {
     fn lock_command(&mut self, command: Contention, outcome: &Outcome<Answer<Coordinator>>) {
         let (revision, result) = match outcome {
             Outcome::Waiting(place) => {
+                self.causes
+                    .extend(session_of(&place.key).map(|it| Cause::Asked(it.0)));
                 let requested = acquire_of(&command).map(Fact::Requested);
                 return self.facts.extend(requested.map(|it| (place.revision, it)));
             }
@@ -170,6 +185,7 @@ impl Excerpt {
                 let cause = |lock| Cause::Forced {
                     place: (lock, released.token),
                     skips_delay: it.skip_delay,
+                    stopping_ms: self.stopping_ms,
                 };
                 self.causes.extend(lock_of(it.name.as_bytes()).map(cause));
             }

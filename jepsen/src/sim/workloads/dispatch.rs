@@ -33,7 +33,7 @@ use crate::{
 };
 
 pub(crate) const QUEUE: &str = "dispatch";
-/// The session is renewed only by its takes.
+/// The session is renewed only by its takes and reports.
 const TTL_MS: u64 = 4_000;
 const WAIT_MS: u64 = 1_000;
 
@@ -57,6 +57,8 @@ pub(crate) struct DispatchClient {
     /// The call whose end has yet to be reported.
     closed: Option<QueuePark>,
     claims: Vec<JobClaim>,
+    /// The claims that it has let expire, and when it reports that it has stopped their jobs.
+    abandoned: Vec<(JobClaim, u64)>,
     /// Its latest jobs, of which it cancels some.
     enqueued: Vec<u64>,
 }
@@ -85,6 +87,7 @@ impl DispatchClient {
             request: 1,
             closed: None,
             claims: Vec::new(),
+            abandoned: Vec::new(),
             enqueued: Vec::new(),
         }
     }
@@ -111,6 +114,14 @@ impl DispatchClient {
             };
             return Some((Operation::JobCancelled, Command::Delete(delete)));
         }
+        if self
+            .abandoned
+            .first()
+            .is_some_and(|(_, at_us)| *at_us <= context.now_us)
+        {
+            let (claim, _) = self.abandoned.remove(0);
+            return Some((Operation::JobFinished, report(claim, Report::Failed)));
+        }
         let claim = *self.claims.first()?;
         if context.rng.chance(400_000) {
             return Some((Operation::JobExtended, report(claim, Report::Extended)));
@@ -122,7 +133,11 @@ impl DispatchClient {
             return Some((Operation::GroupSnoozed, report(claim, snooze)));
         }
         let outcome = match context.rng.below(10) {
-            0 => return None,
+            0 => {
+                self.abandoned
+                    .push((claim, context.now_us + 1_200 * CLAIM_MS));
+                return None;
+            }
             1 => Report::Failed,
             _ => Report::Done,
         };
@@ -302,7 +317,19 @@ impl Paced for DispatchClient {
         } else {
             return self.take(context);
         };
-        self.pace.call(command(chosen), about, kind, context);
+        // Only a report in the claim's session says that its worker has stopped.
+        let body = match (chosen, self.session) {
+            (chosen @ Command::Finish(_), Some(session_id)) => {
+                let body = coordinator::command(QueueCommand {
+                    session_id,
+                    request: None,
+                    command: Some(chosen),
+                });
+                CallBody::CommandOf(SessionId(session_id), body)
+            }
+            (chosen, _) => command(chosen),
+        };
+        self.pace.call(body, about, kind, context);
     }
 
     fn ended(&mut self, kind: RequestKind, _: Pending, reply: Reply, context: &mut SimContext) {

@@ -7,7 +7,7 @@ use conclave_primitives::{
     queue::{Interval, Query, QueryResult, Which, more_dates},
 };
 use conclave_proto::internal::{
-    JobSchedule, NewJob, QueueDelete, QueueSchedule, queue_command::Command,
+    JobSchedule, NewJob, Queue, QueueConfigure, QueueDelete, QueueSchedule, queue_command::Command,
 };
 
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The name of the schedule and of its queue.
-const NAME: &str = "ticks";
+pub(crate) const NAME: &str = "ticks";
 
 #[derive(Debug)]
 pub(crate) struct Scheduler {
@@ -45,9 +45,10 @@ impl Scheduler {
 }
 
 fn choose(context: &mut SimContext) -> CallBody {
-    match context.rng.below(6) {
+    match context.rng.below(7) {
         0 => command(Command::Schedule(QueueSchedule {
             name: NAME.to_owned(),
+            queue: String::new(),
             schedule: Some(JobSchedule {
                 job: Some(NewJob {
                     queue: NAME.to_owned(),
@@ -56,6 +57,14 @@ fn choose(context: &mut SimContext) -> CallBody {
                 every_ms: EVERY_MS,
                 skips_missed: context.rng.chance(800_000),
                 ..JobSchedule::default()
+            }),
+        })),
+        // With room for one job, runs find the queue full.
+        6 => command(Command::Configure(QueueConfigure {
+            queue: NAME.to_owned(),
+            settings: Some(Queue {
+                jobs_max: Some(context.rng.below(4).min(1)),
+                ..Queue::default()
             }),
         })),
         1 => read(Query::SchedulesAhead),

@@ -33,7 +33,7 @@ use crate::{
 const PREFIX: &str = "rw-";
 const LOCKS: usize = 4;
 /// Only calls renew a session.
-const TTL_MS: u64 = 1_500;
+pub(crate) const TTL_MS: u64 = 1_500;
 /// How long after a renewing call the client trusts its session. Clocks drift by at most 5 %.
 const TRUSTED_US: u64 = TTL_MS * 900;
 

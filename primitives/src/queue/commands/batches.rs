@@ -134,17 +134,18 @@ impl Commands<'_, '_> {
     /// Whether a new waiter can wait for this batch. If that has finished, it ends once more with this
     /// command, which releases the waiter.
     fn await_batch(&mut self, name: &str) -> bool {
-        if self.is_unfinished(name) {
-            return true;
-        } else if self.batches.records.contains_key(name) {
-            return self.has_version(FINISHED_BATCHES_SINCE);
+        if !self.has_version(FINISHED_BATCHES_SINCE) {
+            return self.is_unfinished(name);
         }
-        let Some(batch) = self.remembered(name) else {
-            return false;
-        };
-        let since = self.newest();
-        let ended = JobBatch { since, ..batch };
-        self.batches.records.insert(name.to_owned(), ended);
+        if !self.batches.records.contains_key(name) && !self.is_unfinished(name) {
+            let Some(batch) = self.remembered(name) else {
+                return false;
+            };
+            let since = self.newest();
+            let ended = JobBatch { since, ..batch };
+            self.batches.records.insert(name.to_owned(), ended);
+        }
+        self.batch_mut(name, 0).was_awaited = true;
         true
     }
 
@@ -208,9 +209,6 @@ impl Commands<'_, '_> {
         let batch = stored::batch(record.expect("a batch with jobs has a record"));
         let dead = self.index.batches.get(name).map_or(0, |it| it.counts.dead);
         self.write_end(name, &batch, dead as u64);
-        if self.has_version(FINISHED_BATCHES_SINCE) {
-            self.batch_mut(name, 0).is_spent = true;
-        }
     }
 
     pub(in crate::queue) fn write_batches(&mut self) {
@@ -230,7 +228,8 @@ impl Commands<'_, '_> {
                 self.write_end(&name, &batch, 0);
             }
             if self.has_version(FINISHED_BATCHES_SINCE) {
-                (batch.since, batch.is_spent) = (0, batch.is_spent || is_awaited);
+                // A waiter from before the switch has not marked its batch.
+                (batch.since, batch.was_awaited) = (0, batch.was_awaited || is_awaited);
                 self.remember_batch(&name, batch, position);
                 position += 1;
             }

@@ -8,8 +8,8 @@
 //! - A finished batch leaves a record for [`limits::BATCH_REMEMBERED_MS`]. All these records count as
 //!   the [results](super::results) of one queue, and are evicted like those.
 //! - A waiter for a remembered batch is released, or made dead, as if it had come in time.
-//! - A new member continues the counts, unless the batch is *spent*: it has released a waiter or made
-//!   one dead. The name is then in use for another round, and the member starts a new batch.
+//! - A new member continues the counts, unless a job has awaited the batch. That waiter has been
+//!   released, is dead or was cancelled, so this round is over, and the member starts a new batch.
 
 use conclave_core::{limits, planted};
 use conclave_proto::internal::{FinishedBatch, JobBatch};
@@ -29,7 +29,7 @@ impl Commands<'_, '_> {
         let batch = self.remembered(name)?;
         let key = stored::finished_batch_key(name);
         self.context.records.delete(&key);
-        (!batch.is_spent && !planted!(RestartAFinishedBatch)).then_some(batch)
+        (!batch.was_awaited && !planted!(RestartAFinishedBatch)).then_some(batch)
     }
 
     /// Remembers a batch if there is room. `position` must be unique within the command.

@@ -150,7 +150,7 @@ impl Commands<'_, '_> {
         // does, except when `forbids_growth` holds.
         let mut growth = Growth::scheduled(name, run_ms);
         growth.is_unattended = true;
-        let run = if job.is_empty() && schedule.retry_ms != 0 {
+        let run = if job.is_empty() && schedule.retry_ms != 0 && !is_had {
             Run::Overflow
         } else if job.is_empty() {
             Run::Missed

@@ -40,11 +40,16 @@ impl Driver {
     }
 
     /// Fills some workers, of which those with a bad job die. Returns how many jobs ran.
-    fn round(&mut self, workers: usize, places: usize, is_bad: impl Fn(u64) -> bool) -> usize {
+    pub(super) fn round(
+        &mut self,
+        workers: usize,
+        places: usize,
+        is_bad: impl Fn(u64) -> bool,
+    ) -> usize {
         let sessions = Vec::from_iter((0..workers).map(|_| self.session()));
         let taken = Vec::from_iter(sessions.iter().map(|it| self.claim_for(*it, up_to(places))));
         for (session, acks) in sessions.into_iter().zip(taken.clone()) {
-            if !acks.iter().any(|it| is_bad(it.number)) {
+            if acks.iter().filter(|it| is_bad(it.number)).count() == 0 {
                 self.send(
                     session,
                     Command::Finish(QueueFinish {
@@ -59,11 +64,11 @@ impl Driver {
         taken.concat().len()
     }
 
-    fn limit_of(&self, number: u64) -> u32 {
+    pub(super) fn limit_of(&self, number: u64) -> u32 {
         self.job(number).unwrap().job.suspect_limit
     }
 
-    fn dead_among(&self, jobs: usize) -> Vec<u64> {
+    pub(super) fn dead_among(&self, jobs: usize) -> Vec<u64> {
         let is_dead = |number: &u64| {
             self.job(*number)
                 .is_some_and(|it| matches!(it.status, Status::Dead(_)))

@@ -8,17 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use conclave_core::{
-    apply_version::APPLY_VERSION_SERVED_MIN,
+    apply_version::{APPLY_VERSION_LATEST, APPLY_VERSION_SERVED_MIN, FINISHED_BATCHES_SINCE},
     ids::SessionId,
     keyspace::KeyRange,
+    limits::BATCH_REMEMBERED_MS,
     machine::{Machine as _, Outcome},
     replica::AnswerBody,
 };
 use conclave_primitives::{
     coordinator,
     queue::{
-        BatchQuery, Conflict, GroupQuery, JobNumber, Query, QueryResult, Rejection, Reply, Taken,
-        Which,
+        self, BatchQuery, Conflict, GroupQuery, JobNumber, Query, QueryResult, Rejection, Reply,
+        Taken, Which,
     },
 };
 use conclave_proto::internal::{
@@ -29,7 +30,7 @@ use proptest::prelude::*;
 
 use self::{
     groups::{Groups, Rate, as_group_rate},
-    rules::{ATTEMPTS_MAX, End, Job, Model, SNOOZE_MS, Settings, Status},
+    rules::{ATTEMPTS_MAX, End, Job, Model, SNOOZE_MS, STOPPING_MS, Settings, Status},
 };
 use super::{QUEUE, claim, configure, job, put, try_take};
 use crate::harness::Driver;
@@ -56,6 +57,9 @@ enum Action {
     LoseWorker,
     SetGroupRate(Option<Rate>),
     ChangeGroup(&'static str, GroupChange),
+    /// The worker reports on one of its cancelled claims.
+    Confirm(usize, End),
+    Wait(u64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +79,7 @@ struct World {
 }
 
 impl World {
-    fn new(version: u32, settings: Settings, is_fair: bool) -> Self {
+    fn new(version: u32, settings: Settings, is_fair: bool, sets_halt: bool) -> Self {
         let mut driver = Driver::at_version(version);
         let mut world = Self {
             worker: driver.open("s", Bytes::new()).unwrap(),
@@ -83,6 +87,8 @@ impl World {
             model: Model::new(settings, is_fair),
             bodies: 0,
         };
+        world.model.is_strict = version >= FINISHED_BATCHES_SINCE;
+        world.model.sets_halt = sets_halt;
         world.configure(settings);
         world
     }
@@ -124,6 +130,16 @@ impl World {
                 self.pass(0);
             }
             Action::ChangeGroup(name, change) => self.change_group(name, change),
+            Action::Confirm(..) if self.model.stopping.is_empty() => {}
+            Action::Confirm(at, end) => {
+                let claim = self
+                    .model
+                    .stopping
+                    .remove(at % self.model.stopping.len())
+                    .claim;
+                self.as_worker(finish(claim, end, Vec::new()));
+            }
+            Action::Wait(ms) => self.pass(ms),
         }
         self.pass(STEP_MS);
         self.check();
@@ -134,9 +150,10 @@ impl World {
         self.driver.pass(ms);
     }
 
-    fn configure(&mut self, settings: Settings) {
+    fn configure(&mut self, mut settings: Settings) {
+        settings.halts &= self.model.sets_halt;
         let ordering = QueueOrdering {
-            halt_on_dead: Some(settings.halts),
+            halt_on_dead: self.model.sets_halt.then_some(settings.halts),
             group_concurrency: Some(settings.concurrency),
             fair: Some(self.model.is_fair),
             unordered: Some(settings.is_unordered),
@@ -186,6 +203,7 @@ impl World {
         for job in &mut jobs {
             self.bodies += 1;
             job.body = self.bodies.to_string().into();
+            job.reject_unknown_batches = self.model.is_strict && self.bodies.is_multiple_of(2);
         }
         let mut model = self.model.clone();
         if let Some((claim, end)) = report {
@@ -197,8 +215,9 @@ impl World {
             None => put(jobs),
         };
         match self.driver.queue(command) {
-            Ok(Reply::Numbers(found)) => assert_eq!(found.all, numbers),
+            Ok(Reply::Numbers(found)) => assert_eq!(Some(found.all), numbers),
             Ok(other) => assert_eq!(other, Reply::Finished(Vec::new())),
+            Err(Rejection::Conflict(..)) if numbers.is_none() => return,
             // The rule may reject more than real cycles.
             Err(why) => return assert!(matches!(why, Rejection::Conflict(Conflict::Cycle, _))),
         }
@@ -310,16 +329,21 @@ impl World {
     }
 
     fn claim(&mut self, max: u32) -> Vec<Taken> {
+        match self.as_worker(try_take(max)) {
+            Reply::Taken(taken) => taken,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn as_worker(&mut self, command: Command) -> Reply {
         let command = QueueCommand {
             session_id: self.worker.0,
             request: None,
-            command: Some(try_take(max)),
+            command: Some(command),
         };
         let outcome = self.driver.run(coordinator::command(command)).outcome;
         match outcome.map(|it| it.body) {
-            Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(Reply::Taken(it))))) => {
-                it
-            }
+            Outcome::Done(AnswerBody::Machine(Ok(coordinator::Reply::Queue(reply)))) => reply,
             other => panic!("{other:?}"),
         }
     }
@@ -333,12 +357,17 @@ impl World {
         let halted = BTreeSet::from_iter(halting.map(|it| &it.new.group));
         let obstacles = info.settings.obstacles.unwrap();
         assert_eq!(obstacles.halted_groups, halted.len() as u64);
+        assert_eq!(obstacles.stopping, model.stopping.len() as u64);
         let oldest = jobs.iter().find(|job| model.may_start(job));
         let age_ms = oldest.map(|job| model.now_ms - job.enqueued_ms);
         assert_eq!(info.oldest_ready_ms, age_ms);
         for job in jobs {
             let found = self.driver.job(job.number).unwrap();
             assert_eq!(awaited(&found.job), job.awaited);
+            assert_eq!(
+                matches!(found.status, queue::Status::Dead(_)),
+                job.status == Status::Dead
+            );
             let obstacles = found.job.obstacles.unwrap_or_default();
             assert_eq!(obstacles.held_for, job.new.after);
             let is_blocked = model.is_due(job) && !model.is_ready(job);
@@ -521,6 +550,17 @@ fn action_with_group_limits() -> impl Strategy<Value = Action> {
     ]
 }
 
+fn action_with_stops() -> impl Strategy<Value = Action> {
+    let end = prop::sample::select(&[End::Ack, End::Fail, End::Release, End::SnoozeGroup][..]);
+    let wait_ms = prop::sample::select(&[STOPPING_MS, BATCH_REMEMBERED_MS][..]);
+    prop_oneof![
+        40 => action_with_group_limits(),
+        2 => any::<[u32; 2]>().prop_map(|[a, b]| Action::Cancel(a & b)),
+        2 => (0..9_usize, end).prop_map(|(at, end)| Action::Confirm(at, end)),
+        1 => (wait_ms, 0..5_u64).prop_map(|(ms, steps)| Action::Wait(ms - steps * STEP_MS)),
+    ]
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
@@ -530,7 +570,7 @@ proptest! {
         is_fair: bool,
         actions in prop::collection::vec(action(), 1..80),
     ) {
-        let mut world = World::new(7, settings, is_fair);
+        let mut world = World::new(7, settings, is_fair, true);
         for action in actions {
             world.step(action);
         }
@@ -542,7 +582,19 @@ proptest! {
         is_fair: bool,
         actions in prop::collection::vec(action_with_group_limits(), 1..120),
     ) {
-        let mut world = World::new(APPLY_VERSION_SERVED_MIN, settings, is_fair);
+        let mut world = World::new(APPLY_VERSION_SERVED_MIN, settings, is_fair, true);
+        for action in actions {
+            world.step(action);
+        }
+    }
+
+    #[test]
+    fn halts_stopping_workers_and_finished_batches_match_a_model(
+        settings in settings(),
+        (is_fair, sets_halt) in (prop::bool::weighted(0.2), prop::bool::weighted(0.3)),
+        actions in prop::collection::vec(action_with_stops(), 1..120),
+    ) {
+        let mut world = World::new(APPLY_VERSION_LATEST, settings, is_fair, sets_halt);
         for action in actions {
             world.step(action);
         }

@@ -1,7 +1,7 @@
 //! Tests the rules of apply version 7 at sizes that the model does not reach, and that version 6
 //! keeps its own.
 
-use conclave_core::limits;
+use conclave_core::{apply_version::FINISHED_BATCHES_SINCE, limits};
 use conclave_primitives::queue::{Conflict, Numbers, Reply};
 use conclave_proto::internal::{
     JobResult, NewJob, Queue, QueueDelete, QueueFinish, QueueOrdering, QueuePurge, QueueRedrive,
@@ -199,4 +199,54 @@ fn the_new_options_have_conflicts_and_wait_for_the_upgrade() {
     assert_eq!(found, Conflict::HaltWithUnordered);
     let found = conflict(&mut driver, put([lenient(&[])]));
     assert_eq!(found, Conflict::EvenIfFailedWithoutAfter);
+}
+
+#[test]
+fn a_waiter_that_lacks_its_inputs_is_dead_with_the_reason_and_can_be_redriven() {
+    for version in [FINISHED_BATCHES_SINCE - 1, FINISHED_BATCHES_SINCE] {
+        let mut driver = Driver::at_version(version);
+        driver
+            .queue(put([staged("a", &[]), staged("", &["a"])]))
+            .unwrap();
+        delete(&mut driver, 1, (true, false));
+        driver.pass(1);
+        let error = driver.job(2).unwrap().error;
+        assert_eq!(take(&mut driver, 1).len(), usize::from(error.is_empty()));
+        if version == FINISHED_BATCHES_SINCE {
+            assert_eq!(error, "jobs of the batch `a` were cancelled");
+            let redrive = QueueRedrive {
+                queue: QUEUE.to_owned(),
+                ..QueueRedrive::default()
+            };
+            driver.queue(Command::Redrive(redrive)).unwrap();
+            assert_eq!(take(&mut driver, 1)[0].number, 2);
+        }
+    }
+}
+
+#[test]
+fn finished_batches_are_evicted_like_results_and_are_then_unknown() {
+    let mut driver = Driver::at_version(FINISHED_BATCHES_SINCE);
+    driver.quota_bytes = 16 << 20;
+    let name = |number: usize| format!("{number:01000}");
+    for round in 0..4 {
+        let members = (round * 500..).take(500).map(|it| staged(&name(it), &[]));
+        driver.queue(put(members)).unwrap();
+        let taken = take(&mut driver, 1_000);
+        ack(&mut driver, &taken);
+    }
+    let strict = |number| NewJob {
+        reject_unknown_batches: true,
+        ..staged("", &[&name(number)])
+    };
+    assert_eq!(
+        conflict(&mut driver, put([strict(0)])),
+        Conflict::UnknownBatch
+    );
+    driver.queue(put([strict(1_999)])).unwrap();
+    driver.pass(limits::BATCH_REMEMBERED_MS + 1);
+    assert_eq!(
+        conflict(&mut driver, put([strict(1_999)])),
+        Conflict::UnknownBatch
+    );
 }

@@ -206,6 +206,7 @@ fn client_command(verb: &str, subject: &str, words: &Args<'_>) -> Command {
         }),
         "schedule" => Command::Schedule(QueueSchedule {
             name: subject.to_owned(),
+            queue: String::new(),
             schedule: words.named.get("queue").map(|queue| JobSchedule {
                 job: Some(new_job(queue, words)),
                 skips_missed: number_or_0(words, "skips") == 1,

@@ -1,5 +1,7 @@
 //! A naive model of locks: a list of keys, from which the holders are computed on every use.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use conclave_core::{ids::SessionId, machine::WaiterId, session::EndReason};
 use conclave_primitives::{
@@ -9,6 +11,9 @@ use conclave_primitives::{
 };
 
 pub(super) const NOT_HOLDER: Rejection = Rejection::NotHolder { forced: None };
+
+/// The TTL of the sessions, and so how long a holder that is forced out gets to stop.
+pub(super) const STOPPING_MS: u64 = 10_000;
 
 /// The parts of a contender's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +79,8 @@ pub(super) struct Model {
     pub(super) now: u64,
     /// The revision of the next write.
     pub(super) revision: u64,
+    /// The key that was last forced out under each token.
+    forced: BTreeMap<u64, Who>,
 }
 
 impl Who {
@@ -99,6 +106,11 @@ impl Key {
     pub(super) fn delay(&self) -> Option<&Value> {
         let is_delay = |it: &&Value| self.lease.is_none() && it.delay_until.is_some();
         self.value.as_ref().filter(is_delay)
+    }
+
+    /// Whether it only waits for a holder that was forced out.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.delay().is_some_and(|it| it.delay_ms == 0)
     }
 
     /// Whether it stands for its request in responses.
@@ -253,6 +265,25 @@ impl Model {
         key
     }
 
+    /// Runs a request for these keys, which shows that their former holders have stopped.
+    pub(super) fn asking(
+        &mut self,
+        keys: &[Who],
+        request: impl FnOnce(&mut Self) -> Response,
+    ) -> Response {
+        let before = self.clone();
+        self.keys
+            .retain(|it| !(it.is_awaited() && keys.contains(&it.who)));
+        request(self).inspect_err(|_| *self = before)
+    }
+
+    /// What precedes the close of a session.
+    pub(super) fn confirm_stops(&mut self, session: SessionId) {
+        let forced = Vec::from_iter(self.forced.values().filter(|it| it.session == session));
+        self.keys
+            .retain(|it| !(it.is_awaited() && forced.contains(&&it.who)));
+    }
+
     pub(super) fn acquire(
         &mut self,
         locks: &[(Who, Mode)],
@@ -354,8 +385,13 @@ impl Model {
         };
         let key = self.get(who).filter(|key| key.token == token);
         let key = key.filter(|key| self.standing(key) != Standing::Waits && is_undone(key));
-        self.leave(&key.ok_or(NOT_HOLDER)?, hold);
-        Ok(Accepted::Reply(Reply::Released))
+        let key = key.ok_or(NOT_HOLDER)?;
+        self.leave(&key, hold);
+        Ok(Accepted::Reply(if key.is_awaited() {
+            Reply::ReleasedAfterLoss
+        } else {
+            Reply::Released
+        }))
     }
 
     /// A remaining key of a request for several locks, one of which `who` is or was.
@@ -420,21 +456,34 @@ impl Model {
         if !key.is_own() && key.delay().is_none() {
             return Err(Rejection::NotHeld);
         }
-        self.lose(key, !skip_delay && self.standing(key) != Standing::Waits);
+        let was_granted = self.standing(key) != Standing::Waits;
+        if was_granted {
+            self.forced.insert(key.token, key.who);
+        }
+        self.lose(key, !skip_delay && was_granted, STOPPING_MS);
         Ok(Accepted::Forced(key.who.key(), key.token))
     }
 
     /// Deletes a key, or leaves its lock-delay.
-    fn lose(&mut self, key: &Key, may_delay: bool) {
-        let Some(value) = key.native().filter(|it| may_delay && it.delay_ms != 0) else {
+    fn lose(&mut self, key: &Key, may_delay: bool, stopping_ms: u64) {
+        let of_leader = key.companion.filter(|it| it.is_candidate).map(|_| Value {
+            holds: vec![0],
+            is_reentrant: false,
+            delay_ms: 0,
+            wait_until: None,
+            delay_until: None,
+        });
+        let value = key.native().cloned().or(of_leader);
+        let Some(value) = value.filter(|it| may_delay && it.delay_ms + stopping_ms != 0) else {
             return self.delete(key.who);
         };
         let value = Value {
             wait_until: None,
-            delay_until: Some(self.now + value.delay_ms + 1),
-            ..value.clone()
+            delay_until: Some(self.now + value.delay_ms.max(stopping_ms) + 1),
+            ..value
         };
         let key = self.change(key);
+        key.companion = None;
         (key.lease, key.value, key.is_joined) = (None, Some(value), false);
     }
 
@@ -442,7 +491,7 @@ impl Model {
         let before = self.clone();
         for key in before.keys.iter().filter(|it| it.lease == Some(session)) {
             let was_granted = before.standing(key) != Standing::Waits;
-            self.lose(key, was_granted && reason != EndReason::Closed);
+            self.lose(key, was_granted && reason != EndReason::Closed, 0);
         }
     }
 

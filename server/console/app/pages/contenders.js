@@ -87,8 +87,8 @@ export const releaseButton = (lock, holder) =>
 const forceRelease = (lock, holder) => {
   const isDelay = holder.delay_left_ms !== undefined;
   const effect = isDelay
-    ? "Its holder is gone, and this ends the lock-delay or minimum hold. Work that the holder had begun may still be running."
-    : "It is told the reason, but may not stop at once: only resources that check fencing tokens are safe from it. The next waiter takes over, after any lock-delay or minimum hold. Locks that it acquired together with this one stay blocked until it releases them, or you do.";
+    ? "Its holder has lost it, and this ends the lock-delay or minimum hold. Work that the holder had begun may still be running."
+    : "It is told the reason. The next waiter takes over once it has stopped, or at the latest after its TTL or 30 seconds, and after any lock-delay or minimum hold. If it hangs, only resources that check fencing tokens are safe from it. Locks that it acquired together with this one stay blocked until it releases them, or you do.";
   ask({
     title: html`Take ${name(lock)} from ${name(labelOf(holder))}${holder.owner && [" (", name(holder.owner, 40), ")"]}?`,
     body: [

@@ -13,7 +13,8 @@ import { remember, samplesOf } from "./queue-samples.js";
 /** The settings that differ from the defaults; empty if none does. @type {(queue: Api<"QueueInfo">) => string} */
 export const orderingText = ({ ordering: { halt_on_dead, fair, group_concurrency }, unordered }) =>
   [
-    halt_on_dead && "halts on dead jobs",
+    halt_on_dead && fair && "halts on dead jobs",
+    !halt_on_dead && !fair && !unordered && group_concurrency === 1 && "does not halt on dead jobs",
     fair && "fair",
     unordered && "unordered",
     group_concurrency > 1 && `${count(group_concurrency)} per group`,
@@ -84,8 +85,9 @@ const state = (queue) => {
 };
 
 /** @type {(queue: Api<"QueueInfo">) => View} */
-const stopped = ({ halted_groups, paused_groups, blocked, held, suspects }) => [
+const stopped = ({ halted_groups, paused_groups, blocked, held, suspects, stopping }) => [
   remark(Number(suspects) > 0 && counted(suspects, "suspect")),
+  remark(Number(stopping) > 0 && `${counted(stopping, "job")} still stopping`),
   remark(halted_groups !== "0" && counted(halted_groups, "halted group")),
   remark(Number(paused_groups) > 0 && counted(paused_groups, "paused group")),
   remark(Number(blocked) > Number(held) && counted(blocked, "blocked job")),

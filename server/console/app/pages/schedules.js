@@ -113,7 +113,10 @@ const rule = ({ schedule: { cron, zone, every_ms } }) =>
   cron ? [mono(name(cron)), " ", muted(name(zone || "UTC"))] : `every ${duration(every_ms)}`;
 
 /** @type {(info: Api<"ScheduleInfo">) => View} */
-const overflows = (it) => it.overflows !== "0" && badge("warning", `${count(it.overflows)} skipped: queue full`);
+const overflows = (it) => [
+  it.waits_for_room && badge("warning", "waits for room"),
+  it.overflows !== "0" && badge("warning", `${count(it.overflows)} skipped: queue full`),
+];
 
 /** @type {(schedule: Api<"ScheduleInfo">) => View} */
 const nextRun = ({ next_ms }) =>

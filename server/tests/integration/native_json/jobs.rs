@@ -125,3 +125,66 @@ fn a_renewal_lists_the_claims_once_another_party_has_ended_one() {
     );
     assert_eq!(news()["claims"], json!([claims[2]]));
 }
+
+#[test]
+fn a_rate_without_a_period_is_per_second_whatever_period_came_before() {
+    let api = Api::start();
+    for rate in [
+        json!({"rate_max": 1, "rate_period_ms": 100}),
+        json!({"rate_max": 5}),
+    ] {
+        api.ok(
+            "/v1/queue/set_policy",
+            &json!({"queue": "q", "policy": rate, "group_rate": rate}),
+        );
+        api.ok(
+            "/v1/queue/configure_group",
+            &json!({"queue": "q", "group": "g", "rate": rate}),
+        );
+    }
+    let queue = &api.ok("/v1/queue/list", &json!({"queue": "q"}))["queues"][0];
+    let group = &api.ok("/v1/queue/list_groups", &json!({"queue": "q"}))["groups"][0];
+    for rate in [&queue["policy"], &queue["group_rate"], &group["rate"]] {
+        assert_eq!(
+            (&rate["rate_max"], &rate["rate_period_ms"]),
+            (&json!(5), &json!("1000"))
+        );
+    }
+}
+
+#[test]
+fn a_time_that_was_meant_as_something_else_is_rejected() {
+    const NOW_MS: u64 = 1_800_000_000_000;
+    let api = Api::start();
+    api.put(1, &json!({"queue": "q", "due_ms": NOW_MS}));
+    for (field, value) in [
+        ("delay_ms", NOW_MS),
+        ("due_ms", NOW_MS / 1_000),
+        ("due_ms", NOW_MS * 1_000),
+    ] {
+        let put = json!({"jobs": [{"queue": "q", field: value}]});
+        let reschedule = json!({"numbers": [1], field: value});
+        for (path, request) in [("/v1/queue/put", put), ("/v1/queue/reschedule", reschedule)] {
+            assert_eq!(
+                api.fails(path, &request.to_string()),
+                "400 INVALID_ARGUMENT false"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_wait_says_whether_a_result_was_never_kept() {
+    let api = Api::start();
+    api.put(
+        1,
+        &json!({"queue": "q", "key": "k", "key_kept_ms": 600_000}),
+    );
+    api.put(1, &json!({"queue": "q", "result_kept_ms": 600_000}));
+    api.ok("/v1/queue/finish", &json!({"acks": api.take(&json!(0), 2)}));
+    for (number, is_lost) in [(1, true), (2, false)] {
+        let end = api.ok("/v1/queue/wait", &json!({"number": number}));
+        let found = ["outcome", "result_not_kept", "result_dropped"].map(|it| end[it].clone());
+        assert_eq!(found, [json!("DONE"), json!(is_lost), json!(false)]);
+    }
+}

@@ -107,6 +107,7 @@ impl QueueAdmin {
         let call = |line| {
             let request = v1::UnscheduleJobRequest {
                 name: name.to_owned(),
+                queue: String::new(),
             };
             async move { QueueClient::new(line).unschedule(request).await }
         };

@@ -3,6 +3,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use conclave_core::limits::BATCH_REMEMBERED_MS;
 use conclave_primitives::queue::JobNumber;
 use conclave_proto::internal::{BatchCounts, JobClaim, NewJob};
 
@@ -10,6 +11,8 @@ use super::groups::Groups;
 
 pub(super) const ATTEMPTS_MAX: u32 = 2;
 pub(super) const SNOOZE_MS: u64 = 1_030;
+/// The TTL of the worker's session, and so how long a cancelled claim keeps its place.
+pub(super) const STOPPING_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
@@ -47,11 +50,30 @@ pub(super) struct Job {
     pub(super) enqueued_ms: u64,
     /// Those of its queue when it was enqueued.
     settings: Settings,
+    halts_by_default: bool,
     /// The moment of its put, or of its last replacement during a claim.
     since: u64,
     due_ms: u64,
     expires_ms: u64,
-    was_held: bool,
+    /// All batches that it has awaited.
+    held_for: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Batch {
+    /// The members that have left it.
+    left: BatchCounts,
+    was_awaited: bool,
+    /// Once it has finished: the last time at which it is remembered.
+    until_ms: Option<u64>,
+}
+
+/// A cancelled claim that keeps its place in a group.
+#[derive(Clone, Debug)]
+pub(super) struct Stopping {
+    pub(super) claim: JobClaim,
+    group: String,
+    until_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -59,14 +81,18 @@ pub(super) struct Model {
     pub(super) jobs: Vec<Job>,
     pub(super) settings: Settings,
     pub(super) is_fair: bool,
+    /// Whether the rules of apply version 11 hold.
+    pub(super) is_strict: bool,
+    /// Whether the queue ever sets `halt_on_dead`.
+    pub(super) sets_halt: bool,
+    pub(super) stopping: Vec<Stopping>,
     pub(super) now_ms: u64,
     pub(super) groups: Groups,
     newest: JobNumber,
     moment: u64,
     /// The moment of each group's last claim.
     turns: BTreeMap<String, u64>,
-    /// The members that have left each unfinished batch.
-    left: BTreeMap<String, BatchCounts>,
+    batches: BTreeMap<String, Batch>,
 }
 
 impl Job {
@@ -78,12 +104,23 @@ impl Job {
     }
 
     pub(super) fn is_halting(&self) -> bool {
-        self.status == Status::Dead && self.settings.halts && !self.new.group.is_empty()
+        let halts = self.settings.halts || self.halts_by_default;
+        self.status == Status::Dead && halts && !self.new.group.is_empty()
     }
 
     /// Whether it has a place in its group.
     fn counts(&self) -> bool {
         self.status != Status::Dead || self.is_halting()
+    }
+
+    /// Whether it can do the work of a new job with its key.
+    fn stands_in_for(&self, new: &NewJob, unfinished: &[String]) -> bool {
+        let mut awaited = new.after.iter().filter(|it| unfinished.contains(it));
+        if new.replace {
+            new.group == self.new.group
+        } else {
+            self.status != Status::Dead && awaited.all(|it| self.held_for.contains(it))
+        }
     }
 
     fn restart(&mut self) {
@@ -101,12 +138,15 @@ impl Model {
             jobs: Vec::new(),
             settings,
             is_fair,
+            is_strict: false,
+            sets_halt: true,
+            stopping: Vec::new(),
             now_ms: 0,
             groups: Groups::default(),
             newest: 0,
             moment: 0,
             turns: BTreeMap::new(),
-            left: BTreeMap::new(),
+            batches: BTreeMap::new(),
         }
     }
 
@@ -134,11 +174,13 @@ impl Model {
         };
         let is_ahead = |it: &&Job| is_in_turn(it) && it.own_rank() < job.own_rank();
         let own = self.groups.get(&job.new.group).own_concurrency;
+        let stopping = self.stopping.iter().filter(|it| it.group == job.new.group);
+        let places = claimed.len() + stopping.count();
         let has_room = if own == 0 || job.settings.halts {
-            claimed.len() < job.settings.concurrency as usize
+            places < job.settings.concurrency as usize
                 && claimed.iter().all(|it| it.settings.concurrency > 1)
         } else {
-            claimed.len() < own as usize && claimed.iter().all(|it| !it.settings.halts)
+            places < own as usize && claimed.iter().all(|it| !it.settings.halts)
         };
         is_in_turn(job) && job.new.after.is_empty() && !waiting.iter().any(is_ahead) && has_room
     }
@@ -196,31 +238,60 @@ impl Model {
         }
     }
 
-    /// Enqueues the jobs of one command.
-    pub(super) fn put(&mut self, jobs: &[NewJob]) -> Vec<JobNumber> {
+    /// Enqueues the jobs of one command; `None` if it must be rejected.
+    pub(super) fn put(&mut self, jobs: &[NewJob]) -> Option<Vec<JobNumber>> {
         self.moment += 1;
-        let (start, first) = (self.moment, self.jobs.len());
-        let numbers = jobs.iter().map(|new| match self.holder(&new.key) {
-            Some(at) if new.replace => self.replace(at, new, start),
-            Some(at) => self.jobs[at].number,
-            None => self.add(new),
-        });
-        let numbers = numbers.collect();
-        let batches = Vec::from_iter(self.jobs.iter().map(|it| it.new.batch.clone()));
-        for job in &mut self.jobs[first..] {
-            job.new.after.retain(|name| batches.contains(name));
-            job.was_held = !job.new.after.is_empty();
+        let start = self.moment;
+        for new in jobs.iter().filter(|it| !it.batch.is_empty()) {
+            let batch = self.batches.entry(new.batch.clone()).or_default();
+            if batch.until_ms.take().is_some() && batch.was_awaited {
+                *batch = Batch::default();
+            }
         }
-        numbers
+        let members = self.jobs.iter().map(|it| &it.new).chain(jobs);
+        let unfinished = Vec::from_iter(members.map(|it| it.batch.clone()));
+        let numbers = jobs.iter().map(|new| match self.holder(&new.key) {
+            Some(at) if self.is_strict && !self.jobs[at].stands_in_for(new, &unfinished) => None,
+            Some(at) if new.replace => Some(self.replace(at, new, start)),
+            Some(at) => Some(self.jobs[at].number),
+            None => self.add(new.clone(), &unfinished),
+        });
+        numbers.collect()
     }
 
-    fn add(&mut self, new: &NewJob) -> JobNumber {
+    fn halts_by_default(&self, new: &NewJob) -> bool {
+        let Settings {
+            concurrency,
+            is_unordered,
+            waiting_ms_max,
+            ..
+        } = self.settings;
+        let has_tenants = self.is_fair
+            || self.groups.rate.is_some()
+            || self.groups.get(&new.group).own_concurrency != 0;
+        let is_excluded = concurrency > 1 || is_unordered || waiting_ms_max != 0;
+        !(self.sets_halt || has_tenants || is_excluded) && new.batch.is_empty()
+    }
+
+    fn add(&mut self, mut new: NewJob, unfinished: &[String]) -> Option<JobNumber> {
+        let is_known = |name: &String| {
+            unfinished.contains(name) || self.is_strict && self.batches.contains_key(name)
+        };
+        if new.reject_unknown_batches && !new.after.iter().all(is_known) {
+            return None;
+        }
+        new.after.retain(is_known);
+        for name in &new.after {
+            self.batches.get_mut(name).unwrap().was_awaited = true;
+        }
         self.newest += 1;
         self.moment += 1;
         let (due_ms, expires_ms) = self.times(new.delay_ms);
         self.jobs.push(Job {
             number: self.newest,
-            new: new.clone(),
+            halts_by_default: self.halts_by_default(&new),
+            held_for: new.after.clone(),
+            new,
             status: Status::Waiting,
             attempts: 0,
             awaited: BTreeMap::new(),
@@ -229,9 +300,8 @@ impl Model {
             since: self.moment,
             due_ms,
             expires_ms,
-            was_held: false,
         });
-        self.newest
+        Some(self.newest)
     }
 
     fn replace(&mut self, at: usize, new: &NewJob, moment: u64) -> JobNumber {
@@ -277,13 +347,27 @@ impl Model {
     }
 
     pub(super) fn cancel(&mut self, number: JobNumber) {
-        self.remove(number).cancelled += 1;
+        let job = &self.jobs[self.position(number)];
+        let is_incomplete = self.is_strict && job.status != Status::Dead;
+        if let Some(claim) = job
+            .claim()
+            .filter(|_| self.is_strict && !job.new.group.is_empty())
+        {
+            self.stopping.push(Stopping {
+                claim,
+                group: job.new.group.clone(),
+                until_ms: self.now_ms + STOPPING_MS,
+            });
+        }
+        let counts = self.remove(number);
+        counts.cancelled += 1;
+        counts.is_incomplete |= is_incomplete;
     }
 
     /// Returns the counts of the job's batch.
     fn remove(&mut self, number: JobNumber) -> &mut BatchCounts {
         let job = self.jobs.remove(self.position(number));
-        self.left.entry(job.new.batch).or_default()
+        &mut self.batches.entry(job.new.batch).or_default().left
     }
 
     pub(super) fn redrive(&mut self) {
@@ -302,30 +386,51 @@ impl Model {
         self.release();
         self.now_ms += ms;
         self.groups.pass(ms);
+        self.stopping.retain(|it| self.now_ms <= it.until_ms);
         for job in &mut self.jobs {
-            if job.status == Status::Waiting && !job.was_held && job.expires_ms < self.now_ms {
+            if job.status == Status::Waiting
+                && job.held_for.is_empty()
+                && job.expires_ms < self.now_ms
+            {
                 job.status = Status::Dead;
             }
         }
         self.release();
+        self.batches
+            .retain(|_, it| it.until_ms.is_none_or(|until_ms| self.now_ms <= until_ms));
     }
 
     fn release(&mut self) {
         let before = self.jobs.clone();
         let members = |name: &str| Vec::from_iter(before.iter().filter(|it| it.new.batch == name));
-        for job in &mut self.jobs {
+        let mut has_died = false;
+        for job in self.jobs.iter_mut().filter(|it| !it.new.after.is_empty()) {
             for name in job.new.after.clone() {
                 let members = members(&name);
                 let is_over = |it: &&Job| job.new.even_if_failed && it.status == Status::Dead;
                 if members.iter().all(is_over) {
-                    let left = self.left.get(&name).copied().unwrap_or_default();
+                    let left = self.batches[&name].left;
                     let dead = members.len() as u64;
                     job.new.after.retain(|it| *it != name);
                     job.awaited.insert(name, BatchCounts { dead, ..left });
                 }
             }
+            let lacks_inputs = job.awaited.values().any(|it| it.is_incomplete);
+            if job.new.after.is_empty() && lacks_inputs && !job.new.even_if_failed {
+                (job.status, has_died) = (Status::Dead, true);
+            }
         }
-        self.left.retain(|name, _| !members(name).is_empty());
+        self.batches.retain(|name, batch| {
+            if members(name).is_empty() {
+                batch
+                    .until_ms
+                    .get_or_insert(self.now_ms + BATCH_REMEMBERED_MS);
+            }
+            self.is_strict || batch.until_ms.is_none()
+        });
+        if has_died {
+            self.release();
+        }
     }
 
     /// Whether some jobs wait for each other.
