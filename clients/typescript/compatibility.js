@@ -9,6 +9,7 @@ import ts from "typescript";
 // build the values of all other types, which may accept more but must not require more.
 const RECEIVED = new Set([
   "BatchOutcome",
+  "Enqueued",
   "FoundJob",
   "GroupInfo",
   "Job",

@@ -1,4 +1,5 @@
 import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
+import { despiteLoss } from "./blocks.js";
 import { warnOfSeconds } from "./durations.js";
 import { Election } from "./election.js";
 import { type CallOptions, Engine } from "./engine.js";
@@ -10,7 +11,7 @@ import { QueueList } from "./queue-list.js";
 import { SafePoint } from "./safe-point.js";
 import type { ConnectOptions, Logger } from "./settings.js";
 import { Slots } from "./slots.js";
-import { checkTimeout, type PutOptions, submit } from "./submit.js";
+import { checkTimeout, type Enqueued, type PutOptions, submit } from "./submit.js";
 import { enqueueTraced, type Spans } from "./tracing.js";
 import { millis } from "./wire.js";
 import { type Handler, type SeveralQueuesOptions, Worker } from "./worker.js";
@@ -43,23 +44,22 @@ export class Client implements AsyncDisposable {
   /**
    * Waits for a lock in FIFO order, runs `callback`, and releases. Rejects with `LockLost` if the lock
    * was lost meanwhile, even if the callback has succeeded. The option `signal` does not stop the callback,
-   * and limits the wait for the release to 2 more seconds.
+   * and limits the wait for the release to 2 more seconds. Once the lock is lost, this client's writes inside the
+   * callback reject with `LockLost` too.
    */
   lock<T>(names: LockNames, callback: Callback<Lock, T>): Promise<T>;
   lock<T>(names: LockNames, options: Waiting, callback: Callback<Lock, T>): Promise<T>;
-  /**
-   * With `ifAvailable` it does not wait. If another holds the lock, **the callback still runs**, and gets null.
-   * `tryLock` skips it instead.
-   */
-  lock<T>(names: LockNames, options: Trying, callback: Callback<Lock | null, T>): Promise<T>;
   /** Waits for a lock, which the caller must release, for example with `await using`. */
   lock(names: LockNames, options?: Waiting): Promise<Lock>;
+  /** With `ifAvailable` it does not wait, and gives null if another holds the lock. For a callback, use `tryLock`. */
   lock(names: LockNames, options: Trying): Promise<Lock | null>;
-  async lock(names: LockNames, second?: Partial<Trying> | Callback<Lock, unknown>, third?: Callback<never, unknown>) {
-    const [options, callback] = lockArguments<Partial<Trying>, Lock | null>(second, third);
+  async lock(names: LockNames, second?: Partial<Trying> | Callback<Lock, unknown>, third?: Callback<Lock, unknown>) {
+    const [options, callback] = lockArguments<Partial<Trying>>(second, third);
+    if (callback && options.ifAvailable) {
+      throw invalid("ifAvailable takes no callback; write tryLock(name, callback), which runs it only with the lock");
+    }
     const lock = await acquire(this.#engine, names, options);
-    if (!callback) return lock;
-    return lock ? lock.hold(callback, options.signal) : callback(null);
+    return lock && callback ? lock.hold(callback, options.signal) : lock;
   }
 
   /**
@@ -69,7 +69,7 @@ export class Client implements AsyncDisposable {
   tryLock(names: LockNames, callback: Callback<Lock, unknown>): Promise<boolean>;
   tryLock(names: LockNames, options: LockOptions, callback: Callback<Lock, unknown>): Promise<boolean>;
   async tryLock(names: LockNames, second: LockOptions | Callback<Lock, unknown>, third?: Callback<Lock, unknown>) {
-    const [options, callback] = lockArguments<LockOptions, Lock>(second, third);
+    const [options, callback] = lockArguments<LockOptions>(second, third);
     if (!callback) throw invalid("tryLock needs a callback");
     const { signal, waitMs = 0 } = options;
     const lock = await acquire(this.#engine, names, { ...options, signal, waitMs }).catch((error) =>
@@ -77,6 +77,15 @@ export class Client implements AsyncDisposable {
     );
     await lock?.hold(callback, signal);
     return lock !== null;
+  }
+
+  /**
+   * Runs `callback`, whose writes go ahead although an enclosing lock, leadership or slot is lost, for example to
+   * record that failure. Its waits likewise go on although an enclosing handler was told to stop.
+   */
+  despiteLoss<T>(callback: () => T): T {
+    requireFunction("the callback", callback);
+    return despiteLoss(this.#engine, callback);
   }
 
   election(name: string): Election {
@@ -100,18 +109,25 @@ export class Client implements AsyncDisposable {
 
   /** Enqueues up to 1,000 jobs in any queues atomically and in order, and returns their numbers. */
   async putJobs(jobs: readonly NewJob[], options: PutOptions = {}): Promise<bigint[]> {
+    return (await this.offerJobs(jobs, options)).map((it) => it.number);
+  }
+
+  /** Like `putJobs`, and also tells which jobs were duplicates. */
+  async offerJobs(jobs: readonly NewJob[], options: PutOptions = {}): Promise<Enqueued[]> {
     const { guard, signal, timeoutMs, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
     checkTimeout(this.#engine, timeoutMs);
     const [engine, encoded] = [this.#engine, encodeJobs(jobs)];
     for (const job of jobs) warnOfSeconds(engine.logger, "a job", job);
     if (encoded.length === 0) return [];
+    engine.checkWrite();
     return enqueueTraced(engine.spans, encoded, (it) => submit(engine, it, { guard, signal, timeoutMs }));
   }
 
   /**
-   * Enqueues a job repeatedly, and returns the next run times. Replaces the cluster's schedule of this
-   * name, so every process may call it at its start. With a `key`, runs of the job do not overlap.
+   * Enqueues a job repeatedly, and returns the next run times. Replaces its queue's schedule of this name, so every
+   * process may call it at its start. Rejects with `NAME_IN_USE` if the name belongs to another queue's schedule.
+   * With a `key`, runs of the job do not overlap.
    */
   async schedule(name: string, job: NewJob, options: ScheduleOptions): Promise<Date[]> {
     const all: CallOptions & { cron?: string; zone?: string; everyMs?: number; runMissed?: boolean } = options;
@@ -121,14 +137,14 @@ export class Client implements AsyncDisposable {
     const body = { name, job: encodeJob(job), cron, zone, every_ms: millis(everyMs), run_missed: runMissed };
     warnOfSeconds(this.#engine.logger, "schedule", { everyMs });
     warnOfSeconds(this.#engine.logger, "a job", job);
-    const response = await this.#engine.call<{ next_ms: string[] }>("/v1/queue/schedule", body, signal);
+    const response = await this.#engine.write<{ next_ms: string[] }>("/v1/queue/schedule", body, signal);
     return response.next_ms.map((ms) => new Date(Number(ms)));
   }
 
-  /** Deletes a schedule. The jobs that it has enqueued remain. */
+  /** Deletes the schedule of this name in any queue, unlike `Queue.unschedule`. The jobs that it has enqueued remain. */
   async unschedule(name: string, options: CallOptions = {}): Promise<void> {
     requireString("the name of a schedule", name);
-    await this.#engine.call("/v1/queue/unschedule", { name }, onlySignal(options));
+    await this.#engine.write("/v1/queue/unschedule", { name }, onlySignal(options));
   }
 
   /**
@@ -177,10 +193,10 @@ export class Client implements AsyncDisposable {
 }
 
 /** A misplaced argument must not be ignored: the lock would be taken in another way, or never be released. */
-function lockArguments<O extends object, L>(second: unknown, third: unknown): [O, Callback<L, unknown> | undefined] {
+function lockArguments<O extends object>(second: unknown, third: unknown): [O, Callback<Lock, unknown> | undefined] {
   const isShort = typeof second === "function";
   if (isShort && third) throw invalid("the options must come before the callback");
   const [options, callback] = isShort ? [{}, second] : [second, third];
   if (callback) requireFunction("the callback", callback);
-  return [checkOptions(options as O), callback as Callback<L, unknown> | undefined];
+  return [checkOptions(options as O), callback as Callback<Lock, unknown> | undefined];
 }

@@ -4,7 +4,7 @@
 // It counts the time that it has skipped, to keep the order of production: a job that always snoozes for an hour
 // runs 24 times before one with a delay of a day.
 
-import { checkOptions, rejectUnknown, requireFunction } from "./arguments.js";
+import { checkOptions, rejectUnknown, requireBoolean, requireFunction } from "./arguments.js";
 import type { CallOptions } from "./engine.js";
 import { describe, invalid, Snooze } from "./errors.js";
 import type { ClaimedJob } from "./job.js";
@@ -19,6 +19,8 @@ import { TestRelay } from "./test-relay.js";
 import { type Handler, Worker } from "./worker.js";
 
 export interface DrainOptions extends CallOptions {
+  /** Also drains a cluster that keeps its data. That runs its real jobs with this handler, including the delayed ones. */
+  allowRealCluster?: boolean;
   /** Rejects if jobs can still run after this many attempts in total, including snoozed ones; 1,000 by default. */
   maxAttempts?: number;
   /**
@@ -66,16 +68,18 @@ function canStartSoon({ status, group_info: group }: JobInfo): boolean {
  * otherwise left alone, like one whose rate holds it back for more than two seconds. It returns early if the queue is
  * paused, or if a limit of the queue holds a job back that long. No other worker may serve the queue meanwhile.
  *
- * While `CONCLAVE_ENDPOINTS` names a running `Cluster`, it rejects a queue of a server that is not such a cluster.
+ * It refuses any server but a `Cluster` or another `conclave dev` without `--data-dir`. While `CONCLAVE_ENDPOINTS`
+ * names a running `Cluster`, it refuses the latter too.
  */
 export async function drain(queue: Queue, handler: Handler, options: DrainOptions = {}): Promise<Drained> {
   if (!queue?.engine) throw invalid("the first argument must be a queue, as from client.queue(name)");
   requireFunction("the handler", handler);
-  const { maxAttempts = 1000, outbox, signal, ...unknown } = checkOptions(options);
+  const { allowRealCluster = false, maxAttempts = 1000, outbox, signal, ...unknown } = checkOptions(options);
   rejectUnknown(unknown);
+  requireBoolean("allowRealCluster", allowRealCluster);
   if (!(maxAttempts >= 1)) throw invalid("maxAttempts must be at least 1");
   if (outbox !== undefined) requireConnection("outbox", outbox);
-  checkDrainable(queue.engine.transport.settings.urls);
+  if (!allowRealCluster) await checkDrainable(queue.engine, signal);
   return new Drain(queue, handler, maxAttempts, signal).run(outbox && new TestRelay(outbox, queue.engine));
 }
 
@@ -129,7 +133,7 @@ class Drain {
       yield { key: groupKey(group.name), leftMs: Number(group.left_ms), skip };
     }
     if (status === "DELAYED" || status === "RETRYING") {
-      const skip = (): Promise<void> => queue.engine.call("/v1/queue/reschedule", { numbers: [number] }, signal);
+      const skip = (): Promise<void> => queue.engine.write("/v1/queue/reschedule", { numbers: [number] }, signal);
       yield { key: jobKey(number), leftMs: Number(left_ms ?? 0), skip };
     }
   }

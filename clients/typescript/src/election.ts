@@ -96,11 +96,12 @@ export class Election {
     warnOfSeconds(this.#engine.logger, "transfer", { withinMs });
     const wanted = { name: this.name, to: to === undefined ? undefined : encode(to), within_ms: millis(withinMs) };
     const leader = await this.leader({ signal });
+    this.#engine.checkWrite();
     // Only a term keeps a retry from deposing the successor.
     const body = { ...wanted, term: String(leader?.term ?? 0) };
     const send = (it: AbortSignal): Promise<LeaderResponse> =>
       this.#engine.transport.wait("/v1/election/transfer", body, it, { isIdempotent: leader !== undefined });
-    return decodeLeader(await this.#engine.run(signal, Infinity, send)) as Leader;
+    return decodeLeader(await this.#engine.runWait(signal, Infinity, send)) as Leader;
   }
 
   /** The current leader, if any. Linearizable. */
@@ -129,7 +130,7 @@ export class Election {
       });
     const received = on(changes, "change");
     engine
-      .run(signal, Infinity, (it) => scoped([it, left.signal], Infinity, follow))
+      .runWait(signal, Infinity, (it) => scoped([it, left.signal], Infinity, follow))
       .catch((error) => left.signal.aborted || changes.emit("error", error));
     try {
       for await (const [leader] of received) yield leader;

@@ -1,4 +1,5 @@
 import { MessageChannel, type MessagePort } from "node:worker_threads";
+import { checkBlocks, handlerSignal } from "./blocks.js";
 import { now } from "./clock.js";
 import { detached } from "./context.js";
 import { warnOfSeconds } from "./durations.js";
@@ -87,6 +88,12 @@ export class Engine {
     if (this.closed.aborted) throw new ConclaveError("the client is closed", "CLIENT_CLOSED");
   }
 
+  /** Precedes each call that changes something, other than one that gives a grant up or reports a job. */
+  checkWrite(): void {
+    this.checkOpen();
+    checkBlocks(this);
+  }
+
   /** Keeps the process alive until `work` ends or the client has closed. Connections and timers do not. */
   async busy<T>(work: () => Promise<T>): Promise<T> {
     if (this.#calls++ === 0) this.#keepAlive.ref();
@@ -118,15 +125,26 @@ export class Engine {
     return this.run(signal, this.transport.settings.timeoutMs, (it) => this.transport.call(path, body, it));
   }
 
-  /** Runs a user's call that waits in the cluster for up to `waitMs`; see `Waits`. */
+  /** Like `call`, for a change. */
+  async write<T>(path: string, body: object, signal?: AbortSignal): Promise<T> {
+    this.checkWrite();
+    return this.call(path, body, signal);
+  }
+
+  /** Like `run`, for a call that waits up to `waitMs` for others. Inside a handler, that ends with the job. */
+  runWait<T>(signal: AbortSignal | undefined, waitMs: number, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const [limit, stop] = [waitMs + this.transport.settings.timeoutMs, waitMs > 0 && handlerSignal()];
+    return this.run(signal, limit, stop ? (it) => scoped([it, stop], Infinity, work) : work);
+  }
+
+  /** Like `runWait`, for a call of which a client may have thousands; see `Waits`. */
   wait<T>(
     signal: AbortSignal | undefined,
     waitMs: number,
     line: string,
     call: (waitMs: number, signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    const limit = waitMs + this.transport.settings.timeoutMs;
-    return this.run(signal, limit, (it) => this.waits.run((ms) => call(ms, it), waitMs, line, it));
+    return this.runWait(signal, waitMs, (it) => this.waits.run((ms) => call(ms, it), waitMs, line, it));
   }
 
   /** The current session, or a new one if that has ended. */

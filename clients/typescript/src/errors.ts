@@ -1,3 +1,6 @@
+/** @internal The longest delay, which is 20 years. A Unix time is more than twice as long. */
+export const DELAY_MAX = 20 * 365 * 86_400_000;
+
 // A minifier renames classes.
 const NAMES = new Map<unknown, string>();
 
@@ -26,7 +29,7 @@ export class SessionLost extends ConclaveError {}
 /** The lock or leadership is no longer held, or a guard failed. Stop the protected work. */
 export class LockLost extends ConclaveError {}
 
-/** The job is no longer claimed by this worker. */
+/** The job is no longer claimed by this worker, or its handler was told to stop. */
 export class ClaimLost extends ConclaveError {}
 
 /** A wait reached its `waitMs`. */
@@ -49,13 +52,16 @@ export class Snooze extends Error {
   /**
    * With `group`, no job of this job's group starts for `delayMs`, which is raised to a second or cut to 24 hours.
    * An ordered job keeps its place, and an unordered one goes behind those that wait. Only the job is delayed if it
-   * has no group, if the worker may not write to the queue, or if the cluster has no space.
+   * has no group, if the worker may not write to the queue, or if the cluster has no space. A delay above 20 years,
+   * such as a Unix time, throws `INVALID_ARGUMENT`.
    */
   constructor(
     readonly delayMs: number,
     options?: { group?: boolean },
   ) {
     super(`snoozed for ${delayMs} ms`);
+    if (delayMs > DELAY_MAX)
+      throw invalid("a snooze must be at most 20 years; for a point in time, subtract Date.now()");
     this.group = Boolean(options?.group);
   }
 }

@@ -1,8 +1,8 @@
 // What locks and elections share: contending, holding and giving up.
 
-import { AsyncLocalStorage } from "node:async_hooks";
 import { randomUUID } from "node:crypto";
 import { ignoreStray, onlySignal } from "./arguments.js";
+import { type Block, enclosingGrant, enterBlock, expectBlock, runInBlock } from "./blocks.js";
 import { Context } from "./context.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { hasReason, LockLost, type Loss, SessionLost } from "./errors.js";
@@ -25,6 +25,8 @@ export interface Granted {
   owner: string;
   /** Who holds it, as far as the deadlock report is concerned. */
   party: string;
+  /** Whether it has several locks. */
+  isSet?: boolean;
   request: number;
   token: string;
   revision: bigint;
@@ -39,10 +41,10 @@ interface GrantResponse {
 // How long the end of a scope still waits for its release after a deadline, in order to learn of a loss.
 const RELEASE_GRACE = 2000;
 
-/** The grant whose callback is running. Work that the callback has started may outlive it. */
-const enclosing = new AsyncLocalStorage<() => Granted | undefined>();
-
-/** A held lock or leadership. Leaving the scope of `await using` releases it. */
+/**
+ * A held lock or leadership. Leaving the scope of `await using` releases it. Once it is lost, its client's writes
+ * inside that scope or its callback reject with `LockLost`; see `Client.despiteLoss`.
+ */
 export abstract class Grant implements AsyncDisposable {
   readonly name: string;
   /** The fencing token, which exceeds those of all earlier conflicting grants. Pass it to the protected resource. */
@@ -96,8 +98,24 @@ export abstract class Grant implements AsyncDisposable {
     return engine.run(signal, Infinity, (it) => abortable(releasing, signal && it));
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
-    if (!this.#releasing) await this.#leave();
+  // `await using` reads this at its declaration, which is the only sign that its scope begins.
+  get [Symbol.asyncDispose](): () => Promise<void> {
+    const block = this.#newBlock();
+    enterBlock(block);
+    return async () => {
+      block.isOpen = false;
+      if (!this.#releasing) await this.#leave();
+    };
+  }
+
+  /** @internal Runs `callback` as a block of this grant. */
+  async protect<T>(callback: (grant: this) => T | Promise<T>): Promise<T> {
+    const block = this.#newBlock();
+    try {
+      return await runInBlock(block, () => callback(this));
+    } finally {
+      block.isOpen = false;
+    }
   }
 
   /** @internal Runs `callback` and then releases. An error of the callback matters more than a loss. */
@@ -106,7 +124,7 @@ export abstract class Grant implements AsyncDisposable {
       let result: T;
       try {
         this.check();
-        result = await enclosing.run(() => (this.#loss ? undefined : this.#granted), callback, this);
+        result = await this.protect(callback);
       } catch (error) {
         await this.#leave(signal).catch(() => {});
         throw error;
@@ -137,6 +155,10 @@ export abstract class Grant implements AsyncDisposable {
     await this.#granted.engine.run(signal, Infinity, (it) => this.#ask(method, fields, it));
   }
 
+  #newBlock(): Block {
+    return { grant: this, granted: this.#granted, isOpen: true };
+  }
+
   #ask(method: string, fields: object, signal?: AbortSignal): Promise<{ lost?: boolean }> {
     const { session, service, name, owner, token } = this.#granted;
     const body = { name, owner, [service === "lock" ? "token" : "term"]: token, ...fields };
@@ -165,14 +187,14 @@ export abstract class Grant implements AsyncDisposable {
   }
 
   async #release(loss: Loss | undefined): Promise<void> {
-    const { engine, session, service, request } = this.#granted;
+    const { engine, session, service, isSet, request } = this.#granted;
     session.holdings.delete(this.#holding);
     try {
-      // A lost grant is released too: that ends its lock-delay and frees the rest of a set.
+      // A lost grant is released too: that ends its successor's wait for it, and frees the rest of a set.
       const response = await (service === "lock"
         ? this.#ask("release", { entry: request })
         : this.#ask("resign", { failed: this.#hasFailed }));
-      if (response.lost) loss ??= { reason: "key_deleted", detail: "" };
+      if (response.lost) loss ??= { reason: isSet ? "key_deleted" : "forced", detail: "" };
     } catch (error) {
       // A session needs no permission to release what it holds.
       if (hasReason(error, "NOT_HOLDER", "PERMISSION_DENIED")) {
@@ -219,8 +241,9 @@ export function contend<G extends Grant>(
 ): Promise<G> {
   // Distinct owners make the callers within one session exclude each other.
   const { service, method, names, body, owner = randomUUID() } = request;
-  const [name] = names;
-  const outer = enclosing.getStore()?.();
+  const [name, isSet, outer] = [names[0], names.length > 1, enclosingGrant()];
+  engine.checkWrite();
+  expectBlock();
   // A reentrant acquire overtakes the waiters.
   const line = request.owner === undefined ? JSON.stringify(body) : "";
   const wait = engine.wait(signal, millis(waitMs) ?? Infinity, line, async (ms, call) => {
@@ -229,7 +252,18 @@ export function contend<G extends Grant>(
     return session.wait(`/v1/${service}/${method}`, { ...body, owner, party }, ms, call, {
       accept({ header, term, token = term }: GrantResponse, request) {
         const revision = BigInt(header.revision);
-        return new kind({ engine, session, service, name, owner, party: party ?? owner, request, token, revision });
+        return new kind({
+          engine,
+          session,
+          service,
+          name,
+          owner,
+          party: party ?? owner,
+          isSet,
+          request,
+          token,
+          revision,
+        });
       },
       undo: (request) => session.repeat(`/v1/${service}/cancel`, { name, owner, session_id: session.id, request }),
     });

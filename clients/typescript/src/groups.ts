@@ -26,7 +26,7 @@ export interface GroupRate {
  * limit. A period and a burst are kept only together with a rate.
  */
 export interface GroupLimits extends GroupRate {
-  /** How many of its jobs run at a time. Jobs that were enqueued with `haltOnDead` ignore it. */
+  /** How many of its jobs run at a time. Jobs that were enqueued while `haltOnDead` was set explicitly ignore it. */
   concurrency: number;
 }
 

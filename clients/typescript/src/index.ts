@@ -1,6 +1,7 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 export { type Client, connect, type ScheduleOptions } from "./client.js";
+export type { Millis } from "./durations.js";
 export type { CampaignOptions, Election, Leader, TransferOptions } from "./election.js";
 export type { CallOptions } from "./engine.js";
 export {
@@ -29,7 +30,7 @@ export type { HoldOptions, SafePoint } from "./safe-point.js";
 export type { FoundJob, JobFilter, Redriven } from "./search.js";
 export type { ConnectOptions, Logger } from "./settings.js";
 export type { SlotMember, Slots } from "./slots.js";
-export type { PutOptions } from "./submit.js";
+export type { Enqueued, PutOptions } from "./submit.js";
 export { type Route, router, type SchemaTaskOptions, Task, type TaskOptions } from "./tasks.js";
 export { withTraceContext } from "./tracing.js";
 export type { Data, Guard } from "./wire.js";

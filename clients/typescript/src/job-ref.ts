@@ -5,12 +5,16 @@
 import { onlySignal } from "./arguments.js";
 import { now } from "./clock.js";
 import type { CallOptions } from "./engine.js";
-import { hasReason } from "./errors.js";
+import { hasReason, JobFailed } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
 import { decodeStatus, type JobInfo, type JobStatus } from "./job-status.js";
 import type { Queue } from "./queue.js";
-import { awaitResult, checkWait, notFound } from "./result.js";
+import { awaitDone, checkWait, type Done, decodeResult, notFound } from "./result.js";
+import { mayCall } from "./task-format.js";
 import { encodeNumber } from "./wire.js";
+
+// Enough of a body to find the name of its task.
+const CALL_BYTES_MAX = 4096;
 
 /**
  * A job of one queue. A job of another queue, or one that the user may not read, looks like one that is gone.
@@ -18,10 +22,12 @@ import { encodeNumber } from "./wire.js";
  */
 export class JobRef {
   readonly #queue: Queue;
+  readonly #task: string | undefined;
   readonly number: bigint;
 
-  /** @internal */
-  constructor(queue: Queue, number: bigint) {
+  /** @internal With `task`, a wait does not see the jobs of other tasks. */
+  constructor(queue: Queue, number: bigint, task?: string) {
+    this.#task = task;
     this.#queue = queue;
     this.number = BigInt(encodeNumber(number));
   }
@@ -35,26 +41,49 @@ export class JobRef {
     return info && decodeStatus(info);
   }
 
-  /** Like `Queue.result`. If the job is gone, it rejects with `JobFailed` and the reason `NOT_FOUND`. */
+  /**
+   * Waits for the result, which needs `keepResultMs`. Rejects with `JobFailed` if there is none: the job is dead,
+   * cancelled or gone, or its result was not kept.
+   */
   async result(options: WaitOptions = {}): Promise<Buffer> {
+    return decodeResult(this.number, await this.#awaitDone(options));
+  }
+
+  /**
+   * Like `result`, but only waits until the job is done. Without `keepResultMs`, a job that has finished before this
+   * call is gone, and nobody can tell how it ended.
+   */
+  async wait(options: WaitOptions = {}): Promise<void> {
+    await this.#awaitDone(options);
+  }
+
+  /**
+   * Deletes the job, and aborts its signal if it is running. Returns false if it is done or gone, as it also is if this
+   * call has deleted it, lost the response and tried again. A job that is done keeps its key and its result.
+   */
+  async cancel(options: CallOptions = {}): Promise<boolean> {
+    const [{ engine }, signal] = [this.#queue, onlySignal(options)];
+    if (!(await this.#show(signal))) return false;
+    const body = { numbers: [String(this.number)] };
+    return (await engine.write<{ numbers: string[] }>("/v1/queue/cancel", body, signal)).numbers.length > 0;
+  }
+
+  async #awaitDone(options: WaitOptions): Promise<Done> {
     const { engine } = this.#queue;
     const { waitMs, signal } = checkWait(engine, options);
     const end = now() + waitMs;
-    if (!(await this.#show(signal, waitMs))) throw notFound(this.number);
-    return awaitResult(engine, this.number, { waitMs: Math.max(end - now(), 0), signal });
-  }
-
-  /** Like `Queue.tryCancel`: deletes the job, and returns false if it is done or gone. */
-  async cancel(options: CallOptions = {}): Promise<boolean> {
-    const signal = onlySignal(options);
-    if (!(await this.#show(signal))) return false;
-    return this.#queue.tryCancel(this.number, { signal });
+    const info = await this.#show(signal, waitMs);
+    if (!info) throw notFound(this.number);
+    if (this.#task !== undefined && !mayCall(info, this.#task)) {
+      throw new JobFailed(`job ${this.number} is no call of the task ${JSON.stringify(this.#task)}`, "NOT_FOUND");
+    }
+    return awaitDone(engine, this.number, { waitMs: Math.max(end - now(), 0), signal });
   }
 
   /** It outlasts an outage for `waitMs` longer than other calls, as the wait for a result does. */
   async #show(signal: AbortSignal | undefined, waitMs = 0): Promise<JobInfo | undefined> {
     const { engine, name } = this.#queue;
-    const body = { number: String(this.number), body_bytes_max: 1 };
+    const body = { number: String(this.number), body_bytes_max: this.#task === undefined ? 1 : CALL_BYTES_MAX };
     const read = async (it: AbortSignal): Promise<JobInfo | undefined> => {
       // No job has such a number, and the server would reject it.
       if (this.number === 0n || this.number >= 2n ** 64n) return undefined;
@@ -62,7 +91,7 @@ export class JobRef {
       return jobs.find(({ job }) => job.queue === name);
     };
     try {
-      return await engine.run(signal, waitMs + engine.transport.settings.timeoutMs, read);
+      return await engine.runWait(signal, waitMs, read);
     } catch (error) {
       if (hasReason(error, "NOT_FOUND", "PERMISSION_DENIED")) return undefined;
       throw error;

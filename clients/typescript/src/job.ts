@@ -17,7 +17,7 @@ export interface BatchOutcome {
   readonly done: number;
   /** Above zero only for a job with `evenIfFailed`. */
   readonly dead: number;
-  /** Cancelled or purged. */
+  /** Cancelled or purged. Without `evenIfFailed`, only those that were dead by then, unless it was redriven. */
   readonly cancelled: number;
 }
 
@@ -49,9 +49,12 @@ export interface Job {
   readonly key: string;
   /** The run time for which a schedule has enqueued it. */
   readonly scheduledFor: Date | undefined;
-  /** The batches of `after` that held it, by name. One that had finished before it was enqueued is absent. */
+  /** The batches of `after` that held it, by name. One that was unknown, with `allowEmpty`, is absent. */
   readonly awaited: ReadonlyMap<string, BatchOutcome>;
-  /** Aborted with `ClaimLost` when the job is cancelled, times out or loses its session, or a stop times out. */
+  /**
+   * Aborted with `ClaimLost` when the job is cancelled, times out or loses its session, or a stop times out. The
+   * handler's waits for locks, results and leaders then reject with that error, without being given this signal.
+   */
   readonly signal: AbortSignal;
   /**
    * `undefined` until `signal` is aborted, and then never changes. A handler that returns after that does not
@@ -267,6 +270,8 @@ export class ClaimedJob implements Job {
   async complete(result: Data = "", options: Parameters<Job["complete"]>[1] = {}): Promise<void> {
     const { enqueue = [], guard, ...unknown } = checkOptions(options);
     rejectUnknown(unknown);
+    // The report would free the job's place for its successor, although the handler still runs.
+    if (this.stopReason && !this.#isClaimed) throw this.signal.reason;
     const body = { results: [this.#result(result)], guard: encodeGuard(guard) };
     const followUps = encodeJobs(enqueue);
     for (const job of enqueue) warnOfSeconds(this.#runner.engine.logger, "a job", job);

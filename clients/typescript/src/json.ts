@@ -2,8 +2,6 @@
 // the text of a number, so such numbers pass through strings with a random prefix, which no data can predict.
 
 import { randomUUID } from "node:crypto";
-import { isDeepStrictEqual, types } from "node:util";
-import { kindOf } from "./arguments.js";
 
 // Strings are matched too, so that the digits in them are skipped.
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
@@ -37,31 +35,4 @@ export function stringifyJson(value: unknown): string {
     return Number.isInteger(it) && !Number.isSafeInteger(it) ? mark(it.toExponential()) : it;
   });
   return prefix ? text.replace(new RegExp(`"${prefix}([^"]*)"`, "g"), "$1") : (text ?? "");
-}
-
-/**
- * Throws if a part of `sent` has arrived in `received` without its content: `NaN` as `null`, or a `Map` as `{}`.
- * A part that the receiver has restored or left out is no loss.
- */
-export function rejectLosses(sent: unknown, received: unknown, path: string): void {
-  if (isLost(sent, received)) {
-    const what = typeof sent === "number" ? sent : `a value of type ${kindOf(sent)}`;
-    throw new TypeError(`JSON cannot represent ${what} at ${path}`);
-  }
-  if (!isTraversed(sent) || !isTraversed(received) || ArrayBuffer.isView(sent)) return;
-  for (const key of Object.keys(sent)) rejectLosses(sent[key], received[key], `${path}.${key}`);
-}
-
-function isLost(sent: unknown, received: unknown): boolean {
-  if (received === undefined) return false;
-  // A conversion turns null into zero.
-  if (typeof sent === "number" || types.isDate(sent)) return !Number.isFinite(Number(sent)) && Number(received) === 0;
-  if (!isTraversed(sent) || ["Object", "Array"].includes(kindOf(sent))) return false;
-  if (ArrayBuffer.isView(sent)) return kindOf(received) === "Object";
-  return Object.keys(sent).length === 0 && !isDeepStrictEqual(sent, received);
-}
-
-/** Whether JSON writes it member by member. */
-function isTraversed(value: unknown): value is Record<string, unknown> {
-  return typeof value === "object" && value !== null && !("toJSON" in value && typeof value.toJSON === "function");
 }

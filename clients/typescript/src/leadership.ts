@@ -1,4 +1,5 @@
 import { checkOptions, onlySignal, rejectUnknown } from "./arguments.js";
+import { handlerSignal } from "./blocks.js";
 import { Context } from "./context.js";
 import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
@@ -55,15 +56,18 @@ export class Leadership extends Grant {
     rejectUnknown(unknown);
     warnOfSeconds(this.#engine.logger, "waitSteppingDown", { waitMs });
     const ms = millis(waitMs) ?? Infinity;
+    const stops = [signal, ms > 0 ? handlerSignal() : undefined];
     await this.#engine.busy(() =>
-      scoped([signal, this.stepDownSignal], Infinity, (it) => pause(ms, it)).catch(() => {}),
+      scoped([...stops, this.stepDownSignal], Infinity, (it) => pause(ms, it)).catch(() => {}),
     );
-    if (!this.steppingDown) signal?.throwIfAborted();
+    if (!this.steppingDown) for (const stop of stops) stop?.throwIfAborted();
     return this.steppingDown;
   }
 
   /** Publishes a new value to observers. Rejects with `LockLost` if the term is over. */
   async proclaim(value: Data, options: CallOptions = {}): Promise<void> {
+    this.check();
+    this.#engine.checkWrite();
     await this.ask("proclaim", { value: encode(value) }, onlySignal(options));
   }
 }

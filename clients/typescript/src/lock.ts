@@ -1,7 +1,7 @@
 import { checkOptions, onlySignal, rejectUnknown, requireBoolean, requireString } from "./arguments.js";
-import { warnOfSeconds } from "./durations.js";
+import { type Millis, unambiguous, warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
-import { invalid } from "./errors.js";
+import { ConclaveError, hasReason, invalid } from "./errors.js";
 import { contend, Grant, type WaitOptions } from "./grant.js";
 import { millis } from "./wire.js";
 
@@ -22,17 +22,19 @@ export type LockNames = string | readonly (string | (LockMode & { name: string }
 /** The mode applies to each lock that is given by its name alone. */
 export interface LockOptions extends LockMode, WaitOptions {
   /** If the lock is lost and not released, nobody gets it for this long, so that work in flight can end. */
-  lockDelayMs?: number;
+  lockDelayMs?: Millis;
   /**
    * Nobody gets the lock again for this long after the grant, even if it is released. It needs one exclusive lock
    * and at most 24 hours, and implies `waitMs: 0`.
    */
-  atLeastMs?: number;
+  atLeastMs?: Millis;
   /**
-   * Makes the lock reentrant among this client's calls with the same owner. Others exclude each other, and
-   * so do calls whose owner is empty or `null`.
+   * Names the holder in listings. While this client holds or awaits the lock under that name, another such call
+   * rejects with `ALREADY_CONTENDING`, unless it is `reentrant`. An empty owner, or `null`, counts as none.
    */
   owner?: string;
+  /** Lets this client's calls with the same `owner` hold the lock together, even if they are concurrent. */
+  reentrant?: boolean;
 }
 
 /** A held lock, or several. */
@@ -49,11 +51,21 @@ export async function acquire(
   names: LockNames,
   options: LockOptions & { ifAvailable?: boolean },
 ): Promise<Lock | null> {
-  const { signal, ifAvailable, waitMs, lockDelayMs, atLeastMs, owner: given, ...more } = checkOptions(options);
-  // The text "false" must not run the callback without the lock.
+  const {
+    signal,
+    ifAvailable,
+    waitMs,
+    lockDelayMs,
+    atLeastMs,
+    owner: given,
+    reentrant,
+    ...more
+  } = checkOptions(options);
   requireBoolean("ifAvailable", ifAvailable ?? false);
   requireString("the owner", given ?? "");
+  requireBoolean("reentrant", reentrant ?? false);
   const owner = given || undefined;
+  if (reentrant && !owner) throw invalid("a reentrant lock needs an owner");
   const mode = knownMode(more);
   const list = typeof names === "string" ? [names] : names;
   if (!Array.isArray(list)) throw invalid("a lock needs a name, or an array of names");
@@ -61,18 +73,22 @@ export async function acquire(
   if (locks.length === 0) throw invalid("at least one lock is needed");
   const [{ name, shared, limit, permits }] = locks;
   const isPlain = locks.length === 1 && !shared && limit === undefined && permits === undefined;
-  const at_least_ms = encodeAtLeast(atLeastMs, isPlain, waitMs);
+  const at_least_ms = encodeAtLeast(unambiguous("atLeastMs", atLeastMs), isPlain, waitMs);
   const body = {
     ...(isPlain ? { name, at_least_ms } : { locks }),
-    lock_delay_ms: millis(lockDelayMs),
-    reentrant: owner !== undefined,
+    lock_delay_ms: millis(unambiguous("lockDelayMs", lockDelayMs)),
+    reentrant: reentrant ?? false,
   };
-  warnOfSeconds(engine.logger, "lock", { waitMs, lockDelayMs, atLeastMs });
+  warnOfSeconds(engine.logger, "lock", { waitMs });
   const method = isPlain ? "acquire" : "acquire_set";
   const request = { service: "lock", method, names: locks.map((it) => it.name), body, owner } as const;
   try {
     return await contend(engine, Lock, request, { signal, waitMs: ifAvailable || at_least_ms ? 0 : waitMs });
   } catch (error) {
+    if (hasReason(error, "ALREADY_CONTENDING") && !reentrant) {
+      const advice = "to wait for it, omit the owner; to enter it again, pass `reentrant: true` in both calls";
+      throw new ConclaveError(`${error.message}; ${advice}`, error.reason, error.mayHaveApplied, error.metadata);
+    }
     if (ifAvailable) return engine.obstacles.swallow(error);
     throw error;
   }

@@ -93,7 +93,7 @@ export class Membership {
       service: "election",
       name,
       owner,
-      party: owner,
+      party: randomUUID(),
       request: 0,
       token,
       revision,
@@ -130,7 +130,7 @@ export class Membership {
     if (slot.steppingDown) return;
     const failure: unknown[] = [];
     try {
-      await work(slot);
+      await slot.protect(work);
     } catch (error) {
       failure.push(error);
     }

@@ -9,9 +9,12 @@ export interface JobOptions {
   delayMs?: number;
   /** The earliest time to run, instead of a delay. */
   due?: Date;
-  /** Jobs in a group start in order, by default one at a time. */
+  /** Jobs in a group start in order, by default one at a time and not past a dead one. */
   group?: string;
-  /** While a job with this key is unfinished, no other is enqueued, and its number is returned. */
+  /**
+   * While a job with this key is unfinished, no other is enqueued, and its number is returned; `Queue.offer` tells
+   * whether that happened. If a dead job still has the key, the put rejects with `KEY_OF_DEAD_JOB`.
+   */
   key?: string;
   /** How long the key stays taken after the job is done. */
   keepKeyMs?: number;
@@ -25,9 +28,14 @@ export interface JobOptions {
   keepResultMs?: number;
   /** Adds the job to a batch, which may span queues. */
   batch?: string;
-  /** Holds the job until these batches have no unfinished job. Enqueue it last, or in the same call. */
+  /**
+   * Holds the job until these batches have no unfinished job. Enqueue it last, or in the same call: a batch that the
+   * cluster does not know rejects it with `UNKNOWN_BATCH`. It is dead if jobs of such a batch were cancelled.
+   */
   after?: readonly string[];
-  /** Dead jobs of the batches in `after`, which it needs, count as finished. `Job.awaited` has their number. */
+  /** An unknown batch in `after`, which it needs, counts as finished. That is for a list that may have no items. */
+  allowEmpty?: boolean;
+  /** It also runs if jobs of the batches in `after`, which it needs, are dead or cancelled; see `Job.awaited`. */
   evenIfFailed?: boolean;
 }
 
@@ -59,14 +67,16 @@ export function encodeJob(job: NewJob): WireJob {
 /** Throws if an option is unknown or invalid. */
 export function encodeOptions(options: JobOptions): object {
   const { headers, priority, delayMs, due, group, key, keepKeyMs, replace, ...more } = options;
-  const { attempts, attemptTimeoutMs, keepResultMs, batch, after, evenIfFailed, ...unknown } = more;
+  const { attempts, attemptTimeoutMs, keepResultMs, batch, after, allowEmpty, evenIfFailed, ...unknown } = more;
   rejectUnknown(unknown);
   if (headers !== undefined && headers !== null) checkHeaders(headers);
   if (due !== undefined && due !== null && typeof due.getTime !== "function") throw invalid("due must be a Date");
   requireArray("after", after ?? []);
-  requireString("group", group ?? "");
-  requireString("key", key ?? "");
-  requireString("batch", batch ?? "");
+  checkName("group", group);
+  checkName("key", key);
+  checkName("batch", batch);
+  requireBoolean("allowEmpty", allowEmpty ?? false);
+  if (allowEmpty && !after?.length) throw invalid("allowEmpty needs after");
   requireBoolean("replace", replace ?? false);
   requireBoolean("evenIfFailed", evenIfFailed ?? false);
   // JSON would turn NaN into null, which counts as omitted.
@@ -88,7 +98,16 @@ export function encodeOptions(options: JobOptions): object {
     batch,
     after,
     even_if_failed: evenIfFailed,
+    // Servers before 0.2.0 reject the field even if it is false.
+    reject_unknown_batches: after?.length && !allowEmpty ? true : undefined,
   };
+}
+
+/** The server would take an empty name, as from an unset variable, for none. */
+function checkName(option: string, name: string | undefined): void {
+  if (name === undefined || name === null) return;
+  requireString(option, name);
+  if (JSON.stringify(name) === '""') throw invalid(`${option} must not be empty; for none, pass undefined`);
 }
 
 function checkHeaders(headers: object): void {

@@ -19,6 +19,7 @@ import type { Client } from "./client.js";
 import { ConclaveError, describe, Snooze, safely } from "./errors.js";
 import type { Job } from "./job.js";
 import type { WireJob } from "./new-job.js";
+import type { Enqueued } from "./submit.js";
 import { currentTrace, type Spans, type Trace, traceOf } from "./tracing.js";
 
 /**
@@ -42,7 +43,7 @@ interface Operation {
 class Recorder implements Spans {
   constructor(private readonly tracer: Tracer) {}
 
-  send(jobs: WireJob[], enqueue: (trace?: Trace) => Promise<bigint[]>): Promise<bigint[]> {
+  send(jobs: WireJob[], enqueue: (trace?: Trace) => Promise<Enqueued[]>): Promise<Enqueued[]> {
     const own = jobs.filter((it) => it.headers?.traceparent !== undefined);
     const operation: Operation = {
       name: "send",
@@ -54,9 +55,9 @@ class Recorder implements Spans {
       attributes: jobs.length === 1 ? {} : { "messaging.batch.message_count": jobs.length },
     };
     return this.#record(operation, async (span) => {
-      const numbers = await enqueue(inject(span));
-      if (numbers.length === 1) span.setAttribute("messaging.message.id", String(numbers[0]));
-      return numbers;
+      const enqueued = await enqueue(inject(span));
+      if (enqueued.length === 1) span.setAttribute("messaging.message.id", String(enqueued[0].number));
+      return enqueued;
     });
   }
 

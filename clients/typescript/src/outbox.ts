@@ -4,7 +4,7 @@
 // The limits are those of `conclave.enqueue` in the schema's version 1.
 
 import { isUtf8 } from "node:buffer";
-import { invalid } from "./errors.js";
+import { DELAY_MAX, invalid } from "./errors.js";
 import type { WireJob } from "./new-job.js";
 import { type Trace, withContext } from "./tracing.js";
 import { encode } from "./wire.js";
@@ -44,6 +44,8 @@ const NAME_BYTES_MAX = 1024;
 const BODY_BYTES_MAX = 1 << 20;
 const DURATION_MS_MAX = 3_155_760_000_000;
 const YEAR_10000_MS = 253_402_300_800_000;
+// As milliseconds, the Unix seconds since 2001 would lie in the early 1970s.
+const [UNIX_SECONDS_MIN, UNIX_SECONDS_MAX] = [1e9, 1e11];
 const RESERVED_QUEUES = ["_conclave", "conclave-relay"];
 
 /** The field of a job for each option of a row. Both have their times in milliseconds. */
@@ -63,7 +65,8 @@ const SUPPORTED = ["queue", "body", "delay_ms", ...Object.values(FIELDS)];
 
 /** Throws if the outbox cannot hold the job. */
 export function argumentsOf(encoded: WireJob, trace: Trace | undefined, ordered: boolean): EnqueueArguments {
-  const job = fieldsOf(encoded);
+  // That field only comes with `after`, which the error should name instead.
+  const job = fieldsOf({ ...encoded, reject_unknown_batches: undefined });
   const unsupported = Object.keys(job).filter((field) => !SUPPORTED.includes(field));
   if (unsupported.length > 0) throw rejected(`it does not support ${unsupported.join(" and ")}`);
   if (job.replace && !job.key) throw rejected("replace needs a key");
@@ -92,7 +95,7 @@ export function jobOf({ uuid, queue, body, options }: Row): WireJob {
 }
 
 /** To a put too, a zero, an empty string or an empty list means "not set". */
-function fieldsOf(encoded: WireJob): Fields {
+function fieldsOf(encoded: object): Fields {
   const sent = Object.entries(JSON.parse(JSON.stringify(encoded)));
   return Object.fromEntries(sent.filter(([, value]) => (Array.isArray(value) ? value.length > 0 : value)));
 }
@@ -121,8 +124,12 @@ function headersOf(own: Record<string, string>, trace: Trace | undefined): objec
 
 function dueOf({ delay_ms, due_ms }: Fields): string | undefined {
   if (delay_ms && due_ms) throw rejected("delayMs and due exclude each other");
+  if ((delay_ms ?? 0) > DELAY_MAX) throw rejected("delayMs must be at most 20 years; for a point in time, pass due");
   const dueMs = delay_ms ? Date.now() + delay_ms : due_ms;
   if (dueMs === undefined) return undefined;
+  if (due_ms && due_ms >= UNIX_SECONDS_MIN && due_ms < UNIX_SECONDS_MAX) {
+    throw rejected("due lies before 1974, so it was probably made from seconds");
+  }
   if (dueMs >= YEAR_10000_MS) throw rejected("it must be due before the year 10000");
   return new Date(dueMs).toISOString();
 }

@@ -9,8 +9,8 @@ import { warnOfSeconds } from "./durations.js";
 import { invalid } from "./errors.js";
 import { encodeJob, type NewJob } from "./new-job.js";
 import { argumentsOf, type EnqueueArguments } from "./outbox.js";
+import type { Logger } from "./settings.js";
 import { fetchValue, requireConnection, type SqlConnection } from "./sql-connection.js";
-import { CONSOLE } from "./tasks.js";
 import { currentTrace } from "./tracing.js";
 
 export type { EnqueueArguments, SqlConnection };
@@ -25,6 +25,7 @@ export interface EnqueueOptions {
   client?: Client;
 }
 
+const CONSOLE: Logger = { warn: (message) => console.warn(`conclave: ${message}`) };
 // The options go as text, since a driver may have its own encoding for jsonb.
 const ENQUEUE = "SELECT conclave.enqueue($1, $2, $3::text::jsonb)::text AS value";
 
@@ -47,7 +48,7 @@ export async function enqueue(connection: SqlConnection, job: NewJob, options: E
   const encoded = encodeJob(job);
   warnOfSeconds(client?.logger ?? CONSOLE, "a job", job);
   let uuid = "";
-  const insert = async (trace = currentTrace.getStore()): Promise<bigint[]> => {
+  const insert = async (trace = currentTrace.getStore()): Promise<never[]> => {
     uuid = await fetchValue(connection, ENQUEUE, argumentsOf(encoded, trace, ordered));
     // The job has no number yet.
     return [];

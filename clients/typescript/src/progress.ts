@@ -2,10 +2,11 @@
 // So a session keeps only the latest value of each job. A second after a change, it sends the changed values of all
 // its jobs together, one request at a time.
 
+import { rejectLosses } from "./changes.js";
 import { detached } from "./context.js";
 import { describe, invalid } from "./errors.js";
 import type { Claim } from "./job.js";
-import { parseJson, rejectLosses, stringifyJson } from "./json.js";
+import { parseJson, stringifyJson } from "./json.js";
 import type { Session } from "./session.js";
 import { pause } from "./signals.js";
 
@@ -36,7 +37,7 @@ export function encodeProgress(value: unknown): string {
     if (text === "") throw new TypeError(`JSON cannot represent a value of type ${typeof value}`);
     const bytes = Buffer.byteLength(text);
     if (bytes > VALUE_BYTES_MAX) throw new RangeError(`it has ${bytes} bytes as JSON, and the limit is 1,024`);
-    rejectLosses(value, parseJson(text), "progress");
+    rejectLosses(value, "progress");
     return text;
   } catch (error) {
     throw invalid(`the progress is invalid: ${describe(error)}`);

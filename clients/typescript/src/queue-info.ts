@@ -7,7 +7,8 @@ import { millis } from "./wire.js";
 export interface Ordering {
   /**
    * A dead job blocks its group and keeps its key until it is redriven, replaced or cancelled. Not with
-   * `unordered`, a `groupConcurrency` above 1, or a limit on how long jobs wait or stay dead.
+   * `unordered`, a `groupConcurrency` above 1, or a limit on how long jobs wait or stay dead. Until it is set, it is
+   * on unless the queue has one of those, `fair` or a `groupRate`.
    */
   haltOnDead?: boolean;
   /** How many jobs of a group run at a time; at first, one. */
@@ -45,7 +46,7 @@ export interface QueueSettings extends Required<Ordering> {
   keepResultMs: number;
   /** Claims at a time, across all workers. */
   concurrency: number;
-  /** New claims per `ratePeriodMs`, across all workers. */
+  /** New claims per `ratePeriodMs`, across all workers. If it is set without that period, it is per second. */
   rate: number;
   ratePeriodMs: number;
   /** By how many claims any span of time may exceed the rate. */
@@ -68,6 +69,8 @@ export interface QueueStats {
   readonly dead: number;
   /** Jobs that wait for a batch. They also count as blocked or delayed. */
   readonly held: number;
+  /** Claims that have ended, but keep their place in a group or under `concurrency` until their handlers return. */
+  readonly stopping: number;
   /** Groups that a dead job blocks. */
   readonly haltedGroups: number;
   readonly pausedGroups: number;
@@ -139,6 +142,7 @@ export function decodeStats(info: QueueInfo = {}): QueueStats {
     retrying: count("retrying"),
     dead: count("dead"),
     held: count("held"),
+    stopping: count("stopping"),
     haltedGroups: count("halted_groups"),
     pausedGroups: count("paused_groups"),
     rateLimitedGroups: count("rate_limited_groups"),

@@ -2,7 +2,7 @@ import { checkOptions, ignoreIndex, onlySignal, rejectUnknown, requireString } f
 import { Batcher } from "./batcher.js";
 import { warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
-import { invalid } from "./errors.js";
+import { ConclaveError, invalid } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
 import {
   allGroups,
@@ -26,19 +26,18 @@ import {
   type QueueStats,
 } from "./queue-info.js";
 import { QueueList } from "./queue-list.js";
-import { awaitResult, checkWait } from "./result.js";
 import { changeJobs, type FoundJob, findJobs, type JobFilter, type Redriven } from "./search.js";
-import { checkTimeout, type PutOptions, submit } from "./submit.js";
+import { checkTimeout, type Enqueued, type PutOptions, submit } from "./submit.js";
 import { currentTrace, enqueueTraced } from "./tracing.js";
-import { type Data, encode, encodeNumber, millis } from "./wire.js";
+import { type Data, encode, millis } from "./wire.js";
 import { type Handler, Worker, type WorkOptions } from "./worker.js";
 
 const MERGED_BYTES_MAX = 8000;
-const batchers = new WeakMap<Engine, Batcher<object, bigint>>();
+const batchers = new WeakMap<Engine, Batcher<object, Enqueued>>();
 
-function batcherOf(engine: Engine): Batcher<object, bigint> {
+function batcherOf(engine: Engine): Batcher<object, Enqueued> {
   if (!batchers.has(engine)) batchers.set(engine, new Batcher((jobs: object[]) => submit(engine, jobs, {})));
-  return batchers.get(engine) as Batcher<object, bigint>;
+  return batchers.get(engine) as Batcher<object, Enqueued>;
 }
 
 /** A queue. Each job is delivered to one worker at a time, until it is completed. */
@@ -63,16 +62,22 @@ export class Queue {
    * In a web request, pass `timeoutMs`, since a put otherwise waits out an outage until the session is lost.
    */
   async put(body: Data, options: JobOptions & PutOptions = {}, ...rest: never[]): Promise<bigint> {
+    return (await this.offer(body, ignoreIndex(options, rest))).number;
+  }
+
+  /** Like `put`, and also tells whether the job was a duplicate: `const { number, duplicate } = await queue.offer(...)`. */
+  async offer(body: Data, options: JobOptions & PutOptions = {}, ...rest: never[]): Promise<Enqueued> {
     const { guard, signal, timeoutMs, ...own } = checkOptions(ignoreIndex(options, rest));
     const [engine, job] = [this.#engine, { queue: this.name, body: encode(body), ...encodeOptions(own) }];
     warnOfSeconds(engine.logger, "a job", own);
     checkTimeout(engine, timeoutMs);
+    engine.checkWrite();
     // A put that can end early has its own request, so that it is neither retried with others nor ends them.
     const isPlain = guard === undefined && !signal && timeoutMs === undefined && mayMerge(own);
-    const send = (it: WireJob): Promise<bigint> => {
+    const send = (it: WireJob): Promise<Enqueued> => {
       const bytes = isPlain ? Buffer.byteLength(JSON.stringify(it)) : Infinity;
       if (bytes <= MERGED_BYTES_MAX) return batcherOf(engine).add(it, bytes);
-      return submit(engine, [it], { guard, signal, timeoutMs }).then(([number]) => number);
+      return submit(engine, [it], { guard, signal, timeoutMs }).then(([enqueued]) => enqueued);
     };
     if (!engine.spans && !currentTrace.getStore()) return send(job);
     return (await enqueueTraced(engine.spans, [job], async ([it]) => [await send(it)]))[0];
@@ -88,30 +93,27 @@ export class Queue {
     return new JobRef(this, number);
   }
 
-  /**
-   * Waits for the result of a job that has `keepResultMs`. Rejects with `JobFailed` if it has none.
-   * Without that option, a job that finishes during the wait gives an empty result.
-   * **It reaches the jobs of every queue.** For a number from a user, call `job(number).result()`.
-   */
+  /** Short for `job(number).result(options)`. */
   async result(number: bigint, options: WaitOptions = {}, ...rest: never[]): Promise<Buffer> {
-    return awaitResult(this.#engine, number, checkWait(this.#engine, ignoreIndex(options, rest)));
+    return this.job(number).result(ignoreIndex(options, rest));
   }
 
-  /**
-   * Deletes a job. If it is running, its signal is aborted. A job that is done keeps its key and its result.
-   * **It reaches the jobs of every queue.** For a number from a user, call `job(number).cancel()`.
-   */
-  async cancel(number: bigint, options: CallOptions = {}, ...rest: never[]): Promise<void> {
-    await this.tryCancel(number, ignoreIndex(options, rest));
+  /** Short for `job(number).cancel(options)`. */
+  async cancel(number: bigint, options: CallOptions = {}, ...rest: never[]): Promise<boolean> {
+    return this.job(number).cancel(ignoreIndex(options, rest));
   }
 
-  /**
-   * Like `cancel`, and returns false if the job is done or gone. It is also gone if this call has deleted it, lost
-   * the response and tried again. It too reaches the jobs of every queue.
-   */
-  async tryCancel(number: bigint, options: CallOptions = {}): Promise<boolean> {
-    const [body, signal] = [{ numbers: [encodeNumber(number)] }, onlySignal(options)];
-    return (await this.#engine.call<{ numbers: string[] }>("/v1/queue/cancel", body, signal)).numbers.length > 0;
+  /** @internal Tells callers without a type checker what to write. */
+  tryCancel(): never {
+    throw invalid("tryCancel is gone; write cancel, which returns whether the job existed");
+  }
+
+  /** Deletes the schedule of this name, if it belongs to this queue. The jobs that it has enqueued remain. */
+  async unschedule(name: string, options: CallOptions = {}): Promise<void> {
+    requireString("the name of a schedule", name);
+    // The server would take it for any queue.
+    if (this.name === "") throw new ConclaveError("the name of a queue must not be empty", "INVALID_NAME");
+    await this.#engine.write("/v1/queue/unschedule", { name, queue: this.name }, onlySignal(options));
   }
 
   /**
@@ -146,7 +148,7 @@ export class Queue {
   async configure(settings: Partial<QueueSettings>, options: CallOptions = {}): Promise<void> {
     const [body, signal] = [{ queue: this.name, ...encodeSettings(settings) }, onlySignal(options)];
     warnOfSeconds(this.#engine.logger, "configure", settings);
-    await this.#engine.call("/v1/queue/set_policy", body, signal);
+    await this.#engine.write("/v1/queue/set_policy", body, signal);
   }
 
   /** Like `configure`, for the settings of groups. */
@@ -213,7 +215,7 @@ export class Queue {
 
   async #configureGroup(group: string, changes: object, signal: AbortSignal | undefined): Promise<void> {
     const body = { queue: this.name, group: checkGroup(group), ...changes };
-    await this.#engine.call("/v1/queue/configure_group", body, signal);
+    await this.#engine.write("/v1/queue/configure_group", body, signal);
   }
 
   async #info(options: CallOptions): Promise<QueueInfo | undefined> {

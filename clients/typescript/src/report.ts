@@ -1,6 +1,7 @@
 // Turns the end of a handler into the report of its job.
 
 import { types } from "node:util";
+import { rejectLosses } from "./changes.js";
 import { warnOfSeconds } from "./durations.js";
 import { ClaimLost, describe, GivenBack, Permanent, SessionLost, Snooze, safely, UnknownName } from "./errors.js";
 import { describeFailure } from "./failure.js";
@@ -32,6 +33,7 @@ export async function report(job: ClaimedJob, outcome: Outcome, overdue: AbortSi
       logger.warn(describe(job.signal.reason));
       // Even a handler that returned may have skipped work, since it saw the signal.
       if (overdue.aborted) await job.snooze(0);
+      else job.session.confirmStop(job.claim);
     } else if ("error" in outcome) await fail(job, outcome.error, logger);
     else await succeed(job, outcome.value, logger);
   } catch (error) {
@@ -68,13 +70,21 @@ function inRange(delayMs: number, group: boolean): number {
   return delayMs < 0 ? 1 : delayMs;
 }
 
+function encodeResult(value: unknown): Data {
+  if (isData(value)) return value;
+  if (types.isArrayBuffer(value)) return new Uint8Array(value);
+  const text = stringifyJson(value);
+  rejectLosses(value, "result");
+  return text;
+}
+
 async function succeed(job: ClaimedJob, value: unknown, logger: Logger): Promise<void> {
   let result: Data | undefined;
   try {
-    if (types.isArrayBuffer(value)) result = new Uint8Array(value);
-    else result = isData(value) ? value : stringifyJson(value);
+    result = encodeResult(value);
   } catch (error) {
-    logger.warn(`the result of ${job} was dropped: ${describe(error)}`);
+    // Many handlers return something only by accident, as `(job) => fetch(url)` does.
+    job.session.warnOnce(`a result in ${JSON.stringify(job.queue)} was dropped, since JSON cannot carry it`, error);
   }
   try {
     await job.succeed(result);

@@ -1,5 +1,5 @@
 import { checkOptions, onlySignal, rejectUnknown, requireFunction, requireString } from "./arguments.js";
-import { warnOfSeconds } from "./durations.js";
+import { type Millis, unambiguous, warnOfSeconds } from "./durations.js";
 import type { CallOptions, Engine } from "./engine.js";
 import { invalid } from "./errors.js";
 import { Pin } from "./pin.js";
@@ -10,7 +10,7 @@ export interface HoldOptions extends CallOptions {
   /** The timestamp that stays readable. */
   at: bigint;
   /** From 1 second to 365 days. */
-  ttlMs: number;
+  ttlMs: Millis;
 }
 
 /**
@@ -71,8 +71,12 @@ export class SafePoint {
     rejectUnknown(unknown);
     // A number would be rounded, perhaps upwards.
     if (typeof at !== "bigint") throw invalid("`at` must be a timestamp, which is a bigint");
-    warnOfSeconds(this.#engine.logger, "hold", { ttlMs });
-    await this.#change("hold", id, { at: String(at), ttl_ms: requireMillis("ttlMs", ttlMs) }, signal);
+    await this.#change(
+      "hold",
+      id,
+      { at: String(at), ttl_ms: requireMillis("ttlMs", unambiguous("ttlMs", ttlMs)) },
+      signal,
+    );
   }
 
   /** Ends a hold, and tells whether it existed. */
@@ -89,6 +93,7 @@ export class SafePoint {
     rejectUnknown(unknown);
     warnOfSeconds(this.#engine.logger, "advance", { keepMs });
     const fields = { keep_ms: requireMillis("keepMs", keepMs) };
+    this.#engine.checkWrite();
     return BigInt((await this.#call<{ safe_point: string }>("advance", fields, signal)).safe_point);
   }
 
@@ -105,13 +110,14 @@ export class SafePoint {
   /** Changes a hold exactly once, so that a late copy of the request cannot undo a later one. */
   #change<T>(method: string, id: string, fields: object, signal?: AbortSignal): Promise<T> {
     requireString("the ID of a hold", id);
+    this.#engine.checkWrite();
     const [engine, path, body] = [this.#engine, `/v1/safe_point/${method}`, { name: this.name, id, ...fields }];
     const ask = async (it: AbortSignal): Promise<T> => (await engine.session(it)).ask(path, body, it);
     return engine.run(signal, Infinity, ask);
   }
 }
 
-function requireMillis(name: string, ms: number): number {
+function requireMillis(name: string, ms: number | undefined): number {
   const rounded = millis(ms);
   if (rounded === undefined) throw invalid(`${name} is required`);
   return rounded;

@@ -9,9 +9,9 @@ import { type Data, encode, isData } from "./wire.js";
 /** All conditions must hold. One that is empty, `undefined` or `null` is rejected, since it would match every job. */
 export interface JobFilter {
   /** The body contains this, ignoring ASCII case, literally or with JSON's escapes. At most 1,024 bytes. */
-  body?: Data;
+  bodyContains?: Data;
   /** The error of the last failed attempt contains this, in the same way. */
-  error?: string;
+  errorContains?: string;
   /** The job has these headers, with exactly these values. */
   headers?: Readonly<Record<string, string>>;
   /** Only dead jobs. `false` is no condition. */
@@ -22,7 +22,7 @@ export interface JobFilter {
   key?: string;
   /**
    * Searches the kept jobs instead, which are done or cancelled and have `keepResultMs`. It is only for `find`, and
-   * allows only `group`, `key` and `body`, of which such a job has the first 100 bytes. `false` is no condition.
+   * allows only `group`, `key` and `bodyContains`, which sees the first 100 bytes. `false` is no condition.
    */
   finished?: boolean;
 }
@@ -45,7 +45,11 @@ export interface Redriven {
   readonly skipped: readonly bigint[];
 }
 
-type Conditions = Omit<JobFilter, "dead"> & { dead_only?: true };
+type Conditions = Pick<JobFilter, "headers" | "group" | "batch" | "key" | "finished"> & {
+  body?: string;
+  error?: string;
+  dead_only?: true;
+};
 
 interface Changed {
   numbers: string[];
@@ -104,6 +108,7 @@ export async function changeJobs(
     total.count += numbers.length;
     for (const number of skipped) total.skipped.push(BigInt(number));
   };
+  engine.checkWrite();
   await engine.run(signal, Infinity, (it) => engine.transport.perform(path, body, it, add));
   total.skipped.sort((a, b) => Number(a - b));
   return total;
@@ -112,13 +117,16 @@ export async function changeJobs(
 /** A condition that is not set is `undefined`. */
 function encodeFilter(filter: JobFilter): Conditions {
   requireObject("the filter", filter);
-  const { body, error, headers, dead, group, batch, key, finished, ...unknown } = filter;
+  const { bodyContains: body, errorContains: error, headers, dead, group, batch, key, finished, ...unknown } = filter;
+  const inexact = ["body", "error"].find((it) => it in filter);
+  if (inexact)
+    throw invalid(`the condition ${inexact} is called ${inexact}Contains, since it matches any part of the text`);
   rejectUnknown(unknown);
   const isText = (it: unknown): boolean => typeof it === "string" && it !== "";
   const values = typeof headers === "object" ? Object.values(headers ?? {}) : [];
   const validity = {
-    body: isData(body) && body.length > 0,
-    error: isText(error),
+    bodyContains: isData(body) && body.length > 0,
+    errorContains: isText(error),
     headers: values.length > 0 && values.every((it) => typeof it === "string"),
     dead: typeof dead === "boolean",
     group: isText(group),
@@ -130,7 +138,7 @@ function encodeFilter(filter: JobFilter): Conditions {
     if (name in filter && !isValid) throw invalid(`the condition ${name} is empty, or has the wrong type`);
   }
   const flags = { dead_only: dead || undefined, finished: finished || undefined };
-  return { body: body && encode(body), error, headers, group, batch, key, ...flags };
+  return { body: body === undefined ? body : encode(body), error, headers, group, batch, key, ...flags };
 }
 
 function decodeJob(info: JobInfo): FoundJob {

@@ -1,9 +1,11 @@
 import { randomBytes } from "node:crypto";
 import { MessageChannel, receiveMessageOnPort } from "node:worker_threads";
+import { Batcher } from "./batcher.js";
 import { Claims } from "./claims.js";
 import { now } from "./clock.js";
 import { describe, hasReason, type Loss, SessionLost, Unavailable } from "./errors.js";
 import { decodeLoss, Holdings, type SessionEvent } from "./holdings.js";
+import type { Claim } from "./job.js";
 import { Lease } from "./lease.js";
 import type { Pin } from "./pin.js";
 import { ProgressSender } from "./progress.js";
@@ -31,6 +33,7 @@ export class Session {
   readonly #ended = new AbortController();
   readonly #unfinished = new Set<number>();
   readonly #warnings = new Set<string>();
+  readonly #stopped = new Batcher((releases: Claim[]) => this.ask("/v1/queue/finish", { releases }).then(() => []));
   #lastRequest = 0;
   #loss?: Loss;
   #isApplying = false;
@@ -204,6 +207,14 @@ export class Session {
   giveBack(work: Promise<unknown>): Promise<unknown> {
     // It is denied only if the session has nothing to give up.
     return this.cleanUp(work.catch((it) => hasReason(it, "PERMISSION_DENIED", "CANCELLED") || this.abandon(it)));
+  }
+
+  /**
+   * Says that no handler runs any more for a claim that has ended, which frees its place in its group or under its
+   * queue's concurrency. If that fails, the cluster frees the place later.
+   */
+  confirmStop(claim: Claim): void {
+    void this.cleanUp(this.#stopped.add(claim, 100).catch(() => {}));
   }
 
   /** Logs each message once per session. */

@@ -1,6 +1,7 @@
 import { hostname } from "node:os";
 import { URL } from "node:url";
 import { kindOf, rejectUnknown, requireArray, requireString } from "./arguments.js";
+import { type Millis, unambiguous } from "./durations.js";
 import { invalid } from "./errors.js";
 import { head } from "./failure.js";
 
@@ -14,7 +15,7 @@ export interface ConnectOptions {
   /** `HOST[:PORT]` or `http(s)://HOST[:PORT]`, as a list or separated by commas. */
   endpoints?: string | readonly string[];
   /** How long locks and claims outlive this process if it dies; 30 s by default. */
-  ttlMs?: number;
+  ttlMs?: Millis;
   /**
    * How long a call without a session is retried, or a limited wait may be overdue; 15 s by default.
    * A put has a session, so give it its own `timeoutMs`.
@@ -36,7 +37,10 @@ export interface ConnectOptions {
 }
 
 /** Plain data, so that the renewal thread can have a copy. */
-export type Settings = Required<Omit<ConnectOptions, "endpoints" | "logger">> & { urls: string[] };
+export type Settings = Required<Omit<ConnectOptions, "endpoints" | "logger" | "ttlMs">> & {
+  urls: string[];
+  ttlMs: number;
+};
 
 const TEXTS = ["name", "user", "password", "token", "tokenFile", "cacert", "cert", "key"] as const;
 const NAME_BYTES_MAX = 256;
@@ -52,7 +56,7 @@ export function resolve(options: ConnectOptions): Settings {
   const login = (options.user ?? variable("USER")) || "";
   const {
     endpoints = variable("ENDPOINTS") || "127.0.0.1:2379",
-    ttlMs = 30_000,
+    ttlMs: ttl = 30_000,
     timeoutMs = 15_000,
     name,
     user: _user,
@@ -68,6 +72,7 @@ export function resolve(options: ConnectOptions): Settings {
   rejectUnknown(unknown);
   // Ignoring it would give this client other locks than the CLI next to it.
   if (variable("NAMESPACE")) throw invalid("CONCLAVE_NAMESPACE is not supported; unset it and use full names");
+  const ttlMs = unambiguous("ttlMs", ttl) ?? 0;
   if (!(ttlMs >= 500 && ttlMs <= 86_400_000)) {
     throw invalid(`ttlMs must be between 500 ms and 24 h, but is ${ttlMs} ms`);
   }

@@ -110,13 +110,14 @@ export class Slots {
   async drain(value: Data, options: CallOptions = {}): Promise<void> {
     const body = { name: this.name, value: encode(value) };
     const send = (it: AbortSignal): Promise<unknown> => this.#engine.transport.wait("/v1/slots/drain", body, it);
-    await this.#engine.run(onlySignal(options), Infinity, send);
+    this.#engine.checkWrite();
+    await this.#engine.runWait(onlySignal(options), Infinity, send);
   }
 
   /** Ends the drain and the bench of this value. Does not wait for slots to move. */
   async resume(value: Data, options: CallOptions = {}): Promise<void> {
     const body = { name: this.name, value: encode(value), resume: true };
-    await this.#engine.call("/v1/slots/drain", body, onlySignal(options));
+    await this.#engine.write("/v1/slots/drain", body, onlySignal(options));
   }
 
   #election(index: number): Election {
@@ -131,6 +132,7 @@ export class Slots {
     const engine = this.#engine;
     let membership: Membership | undefined;
     try {
+      engine.checkWrite();
       const session = await engine.run(stop, Infinity, (it) => engine.session(it));
       // Otherwise the lost session keeps its slots until it expires, and this join counts as a crash.
       if (member.session !== session) void member.session?.closeLost(engine.closed);

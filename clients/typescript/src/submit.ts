@@ -19,6 +19,18 @@ export interface PutOptions extends CallOptions {
   timeoutMs?: number;
 }
 
+/** What has become of a put. */
+export interface Enqueued {
+  readonly number: bigint;
+  /** Another job had its `key`, and `number` is that job's. It was left unchanged, unless the put had `replace`. */
+  readonly duplicate: boolean;
+}
+
+interface PutResponse {
+  numbers: string[];
+  known?: string[];
+}
+
 /** @internal Throws if the timeout of a put is invalid, and warns if it looks like seconds. */
 export function checkTimeout(engine: Engine, timeoutMs: number | undefined): void {
   if (timeoutMs === undefined) return;
@@ -27,18 +39,26 @@ export function checkTimeout(engine: Engine, timeoutMs: number | undefined): voi
 }
 
 /** @internal Enqueues encoded jobs atomically and exactly once. */
-export async function submit(engine: Engine, jobs: object[], options: PutOptions): Promise<bigint[]> {
+export async function submit(engine: Engine, jobs: object[], options: PutOptions): Promise<Enqueued[]> {
   const { guard, signal, timeoutMs = Infinity } = options;
   const body = { jobs, guard: encodeGuard(guard) };
   const delivery: Delivery = { mayHaveApplied: false };
   try {
     return await engine.run(signal, timeoutMs, async (it) => {
       const session = await engine.session(it);
-      return (await session.ask<{ numbers: string[] }>("/v1/queue/put", body, it, delivery)).numbers.map(BigInt);
+      return decodePut(await session.ask("/v1/queue/put", body, it, delivery));
     });
   } catch (error) {
     if (!hasReason(error, "DEADLINE_EXCEEDED") || error === signal?.reason) throw error;
     const outcome = delivery.mayHaveApplied ? "the job may have been enqueued" : "nothing was enqueued";
     throw new Unavailable(`${error.message}; ${outcome}`, error.reason, delivery.mayHaveApplied);
   }
+}
+
+/** `known` has a number once for each duplicate. Of the jobs that share a key within a request, the first may be new. */
+function decodePut({ numbers, known = [] }: PutResponse): Enqueued[] {
+  const jobs = numbers.map((it) => ({ number: BigInt(it), duplicate: false }));
+  for (const number of known)
+    jobs[numbers.findLastIndex((it, at) => it === number && !jobs[at].duplicate)].duplicate = true;
+  return jobs;
 }

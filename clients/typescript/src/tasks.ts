@@ -1,20 +1,22 @@
-import { TextDecoder, types } from "node:util";
+import { types } from "node:util";
 import { checkOptions, ignoreIndex, requireBoolean, requireFunction, requireString } from "./arguments.js";
+import { rejectChangedArguments, rejectChangedResult } from "./changes.js";
 import type { Client } from "./client.js";
 import { describe, invalid, Permanent, UnknownName } from "./errors.js";
 import type { WaitOptions } from "./grant.js";
 import type { Job } from "./job.js";
-import { parseJson, rejectLosses, stringifyJson } from "./json.js";
+import { JobRef } from "./job-ref.js";
+import { parseJson, stringifyJson } from "./json.js";
 import { encodeOptions, type JobOptions, type NewJob } from "./new-job.js";
 import type { Queue } from "./queue.js";
-import type { Logger } from "./settings.js";
-import type { PutOptions } from "./submit.js";
+import type { Enqueued, PutOptions } from "./submit.js";
+import { decodeCall } from "./task-format.js";
 import type { Handler } from "./worker.js";
 
 /** The job options are defaults for each of the task's jobs. */
 export interface TaskOptions<A> extends JobOptions {
-  /** `tasks` by default. */
-  queue?: string;
+  /** Applications that share a queue would run each other's tasks, so there is no default. */
+  queue: string;
   /**
    * Checks the arguments after their trip through JSON, and returns them or throws; for example, the
    * `parse` of a Zod schema. An argument that is missing from what it returns is rejected as unknown, and
@@ -23,8 +25,8 @@ export interface TaskOptions<A> extends JobOptions {
    */
   parse(args: Record<string, unknown>): A;
   /**
-   * Rejects an argument that would arrive without its content, such as a `Map` or `NaN`. By default it is
-   * enqueued as JSON writes it, with one warning for each name of a task.
+   * By default, an argument that JSON changes, such as a `Map`, a `Date` or `NaN`, is rejected unless `parse` restores
+   * or drops it, and such a result is dropped. With `false`, both are sent as JSON writes them.
    */
   strict?: boolean;
 }
@@ -41,15 +43,12 @@ export interface SchemaTaskOptions<A, I = A> extends Omit<TaskOptions<A>, "parse
 
 type Parse<A> = TaskOptions<A>["parse"];
 
-/** The names of the tasks that have warned of a loss. */
-const warned = new Set<string>();
-/** @internal */
-export const CONSOLE: Logger = { warn: (message) => console.warn(`conclave: ${message}`) };
-
 /** A task with its function, for `router`. */
 export interface Route {
   readonly name: string;
   run(args: Record<string, unknown>, job: Job): unknown;
+  /** @internal */
+  readonly isStrict?: boolean;
 }
 
 /**
@@ -69,7 +68,10 @@ export class Task<A extends object, R = unknown, I = A> {
   ) {
     requireString("the name of a task", name);
     const all: Partial<TaskOptions<A> & Pick<SchemaTaskOptions<A, I>, "schema">> = checkOptions(options);
-    const { queue = "tasks", parse, schema, strict = false, keepResultMs = 3_600_000, ...defaults } = all;
+    const { queue, parse, schema, strict = true, keepResultMs = 3_600_000, ...defaults } = all;
+    if (queue === undefined) {
+      throw invalid(`the task ${JSON.stringify(name)} needs a queue; { queue: "tasks" } is where 0.1.7 put its jobs`);
+    }
     requireString("the queue of a task", queue);
     requireBoolean("strict", strict);
     this.queue = queue;
@@ -80,26 +82,41 @@ export class Task<A extends object, R = unknown, I = A> {
   }
 
   /**
-   * The job for `putJobs`, `complete` or `schedule`. Throws if a worker would reject the arguments. `parse` gets a
-   * value with `toJSON`, such as a `Date`, in that form. It has no client, so a warning goes to the console.
+   * The job for `putJobs`, `complete` or `schedule`. Throws if a worker would reject the arguments, or get other ones.
+   * `parse` gets a value with `toJSON`, such as a `Date`, in that form.
    */
   job(args: I, options: JobOptions = {}, ...rest: never[]): NewJob {
-    return this.#job(args, ignoreIndex(options, rest), CONSOLE);
+    const own = { ...this.#defaults, ...checkOptions(ignoreIndex(options, rest)) };
+    encodeOptions(own);
+    try {
+      const body = stringifyJson({ task: this.name, args });
+      const received = this.#check(decodeCall(body).args);
+      if (this.#isStrict) rejectChangedArguments(args ?? {}, received);
+      return { ...own, queue: this.queue, body };
+    } catch (error) {
+      throw invalid(this.#misfit(error));
+    }
   }
 
   /** Enqueues it exactly once, and returns the job's number. */
   async enqueue(client: Client, args: I, options: JobOptions & PutOptions = {}): Promise<bigint> {
+    return (await this.offer(client, args, options)).number;
+  }
+
+  /** Like `enqueue`, and also tells whether the job was a duplicate. */
+  async offer(client: Client, args: I, options: JobOptions & PutOptions = {}): Promise<Enqueued> {
     const [queue, { guard, signal, timeoutMs, ...own }] = [queueOf(client, this.queue), checkOptions(options)];
-    const { queue: _, body, ...rest } = this.#job(args, own, client.logger ?? CONSOLE);
-    return queue.put(body, { ...rest, guard, signal, timeoutMs });
+    const { queue: _, body, ...rest } = this.job(args, own);
+    return queue.offer(body, { ...rest, guard, signal, timeoutMs });
   }
 
   /**
-   * Waits for the result, whose type is not checked. Rejects with `JobFailed` if there is none. **It reaches the jobs
-   * of every task and queue.** For a number from a user, check `client.queue(task.queue).job(number).status()` first.
+   * Waits for the result, whose type is not checked. Rejects with `JobFailed` if there is none. A job of another queue
+   * looks gone, and so does one of another task, as far as the start of its body tells.
    */
   async result(client: Client, number: bigint, options?: WaitOptions): Promise<R> {
-    return parseJson((await queueOf(client, this.queue).result(number, options)).toString() || "null");
+    const result = await new JobRef(queueOf(client, this.queue), number, this.name).result(options);
+    return parseJson(result.toString() || "null");
   }
 
   handle(run: (args: A, job: Job) => R | Promise<R>): Route {
@@ -112,31 +129,7 @@ export class Task<A extends object, R = unknown, I = A> {
         throw new Permanent(this.#misfit(cause), { cause });
       }
     };
-    return { name: this.name, run: (args, job) => run(check(args), job) };
-  }
-
-  #job(args: I, options: JobOptions, logger: Logger): NewJob {
-    encodeOptions(checkOptions(options));
-    try {
-      const body = stringifyJson({ task: this.name, args });
-      this.#compare(args, this.#check(decodeCall(body).args), logger);
-      return { ...this.#defaults, ...options, queue: this.queue, body };
-    } catch (error) {
-      throw invalid(this.#misfit(error));
-    }
-  }
-
-  #compare(sent: I, received: A, logger: Logger): void {
-    try {
-      rejectLosses(sent, received, "args");
-    } catch (error) {
-      if (this.#isStrict) throw error;
-      if (warned.has(this.name)) return;
-      warned.add(this.name);
-      logger.warn(
-        `an argument of the task ${JSON.stringify(this.name)} changes, which \`strict\` would reject: ${describe(error)}`,
-      );
-    }
+    return { name: this.name, run: (args, job) => run(check(args), job), isStrict: this.#isStrict };
   }
 
   #check(args: Record<string, unknown>): A {
@@ -167,11 +160,25 @@ export function router(...routes: Route[]): Handler {
       const known = [...byName.keys()].sort().join(", ");
       throw new UnknownName(`unknown task ${JSON.stringify(task.slice(0, 200))}; this worker has: ${known}`);
     }
-    const value = await route.run(args, job);
-    // The worker would store text and bytes as they are. In a task's JSON, bytes are base64.
-    if (types.isUint8Array(value)) return JSON.stringify(Buffer.from(value).toString("base64"));
-    return typeof value === "string" ? JSON.stringify(value) : (value ?? null);
+    return encodeResult((await route.run(args, job)) ?? null, route);
   };
+}
+
+/** The JSON text. The task has run, so a result that is not fit for that must not fail the attempt. */
+function encodeResult(value: unknown, { isStrict }: Route): string | { toJSON(): never } {
+  if (types.isUint8Array(value)) return JSON.stringify(Buffer.from(value).toString("base64"));
+  try {
+    const text = stringifyJson(value);
+    if (isStrict) rejectChangedResult(value);
+    return text;
+  } catch (error) {
+    // The worker drops a result that it cannot encode.
+    return {
+      toJSON() {
+        throw error;
+      },
+    };
+  }
 }
 
 function parserOf<A>(parse?: Parse<A>, schema?: { parse: Parse<A> }): Parse<A> {
@@ -187,17 +194,4 @@ function parserOf<A>(parse?: Parse<A>, schema?: { parse: Parse<A> }): Parse<A> {
 function queueOf(client: Client, name: string): Queue {
   if (typeof client?.queue !== "function") throw invalid("the first argument must be the client");
   return client.queue(name);
-}
-
-function decodeCall(body: string | Buffer): { task: string; args: Record<string, unknown> } {
-  try {
-    const { task, args } = parseJson(
-      typeof body === "string" ? body : new TextDecoder("utf-8", { fatal: true }).decode(body),
-    );
-    if (typeof task !== "string") throw new TypeError('"task" is not a string');
-    if (typeof (args ?? {}) !== "object" || Array.isArray(args)) throw new TypeError('"args" is not an object');
-    return { task, args: args ?? {} };
-  } catch (error) {
-    throw new Permanent(`the body is not a task like {"task": NAME, "args": {...}}: ${describe(error)}`);
-  }
 }

@@ -5,6 +5,7 @@ import { requireFunction } from "./arguments.js";
 import { hasReason } from "./errors.js";
 import type { Job } from "./job.js";
 import type { WireJob } from "./new-job.js";
+import type { Enqueued } from "./submit.js";
 
 /** A valid `traceparent`, with its `tracestate` if it has one. */
 export interface Trace {
@@ -14,7 +15,7 @@ export interface Trace {
 
 /** Records spans. Each callback gets the context of its span, if that is valid. */
 export interface Spans {
-  send(jobs: WireJob[], enqueue: (trace?: Trace) => Promise<bigint[]>): Promise<bigint[]>;
+  send(jobs: WireJob[], enqueue: (trace?: Trace) => Promise<Enqueued[]>): Promise<Enqueued[]>;
   process(job: Job, handle: (trace?: Trace) => unknown): Promise<unknown>;
 }
 
@@ -56,9 +57,9 @@ export function traceOf(headers: Headers | undefined): Trace | undefined {
 export function enqueueTraced(
   spans: Spans | undefined,
   jobs: WireJob[],
-  send: (jobs: WireJob[]) => Promise<bigint[]>,
-): Promise<bigint[]> {
-  const enqueue = (trace = currentTrace.getStore()): Promise<bigint[]> => sendTraced(trace, jobs, send);
+  send: (jobs: WireJob[]) => Promise<Enqueued[]>,
+): Promise<Enqueued[]> {
+  const enqueue = (trace = currentTrace.getStore()): Promise<Enqueued[]> => sendTraced(trace, jobs, send);
   return spans ? spans.send(jobs, enqueue) : enqueue();
 }
 

@@ -58,7 +58,7 @@ export interface WireError {
 
 /** The error for a server that lacks a method, or a field of a request or a response. */
 export function tooOld(detail: string): ConclaveError {
-  const message = `this client needs Conclave 0.1.7 or later; upgrade the servers (${detail})`;
+  const message = `this call needs newer servers; upgrade them to Conclave 0.2.0 or later (${detail})`;
   return new ConclaveError(message, "UPGRADE_UNFINISHED");
 }
 

@@ -1,6 +1,6 @@
-import { AsyncLocalStorage } from "node:async_hooks";
 import { checkOptions, ignoreStray, rejectUnknown, requireFunction } from "./arguments.js";
 import { Batcher } from "./batcher.js";
+import { type Handling, handling } from "./blocks.js";
 import { now } from "./clock.js";
 import { warnOfSeconds } from "./durations.js";
 import { type Engine, STOP_TIMEOUT } from "./engine.js";
@@ -23,8 +23,9 @@ import { after, keepingAlive, nextTurn } from "./timers.js";
 import { millis, tooOld } from "./wire.js";
 
 /**
- * Returning completes the job: text or bytes become its result, and other values do as JSON. A result
- * over 64 KiB is dropped and logged. Throwing fails the attempt; see also `Permanent` and `Snooze`.
+ * Returning completes the job: text or bytes become its result, and other values do as JSON. A result over 64 KiB is
+ * dropped and logged, like one whose content JSON would lose. Throwing fails the attempt; see also `Permanent` and
+ * `Snooze`.
  */
 export type Handler = (job: Job) => unknown;
 
@@ -56,9 +57,6 @@ const STRAGGLERS_MAX = 64;
 const BLOCKING_MAX = 50;
 const TAKE = "/v1/queue/take";
 const SHUTDOWN: Stop = { reason: "shutdown", text: "was interrupted, since its worker is stopping" };
-
-/** Within a handler, and in what it has started: whether its worker is stopping, and has to wait for it. */
-const isHoldingUp = new AsyncLocalStorage<() => boolean>();
 
 /** Runs a handler for each job of its queues, and reports how it ended. Outlasts outages. */
 export class Worker implements AsyncDisposable {
@@ -125,7 +123,7 @@ export class Worker implements AsyncDisposable {
     const cancel = after(millis(timeoutMs) ?? Infinity, () => this.#overdue.abort());
     this.#giveBackMs = Math.max(this.#giveBackMs, timeoutMs ?? 0);
     this.#stopping.abort();
-    const [stopped, isCallerHoldingUp] = [this.done.finally(cancel), isHoldingUp.getStore()];
+    const [stopped, isCallerHoldingUp] = [this.done.finally(cancel), handling.getStore()?.isHoldingUp];
     while (isCallerHoldingUp && !(await settles(stopped, GRACE))) {
       if (isCallerHoldingUp()) return this.#givenBack();
     }
@@ -251,8 +249,8 @@ export class Worker implements AsyncDisposable {
 
   async #process(job: ClaimedJob, givenUp: Promise<undefined>): Promise<void> {
     const { logger } = this.#engine;
-    const handling = this.#handle(job);
-    const outcome = await Promise.race([handling, givenUp]);
+    const handled = this.#handle(job);
+    const outcome = await Promise.race([handled, givenUp]);
     if (outcome && "value" in outcome) {
       this.#completing.add(job);
       this.#madeRoom();
@@ -261,7 +259,7 @@ export class Worker implements AsyncDisposable {
     const limit = ++this.#stragglers > STRAGGLERS_MAX ? `; with ${this.#stragglers} of them, it takes fewer jobs` : "";
     logger.warn(`the handler of ${job} still runs, although the job was completed or aborted${limit}`);
     // After a stop the claim may be live, and no other worker must get the job while it runs here.
-    void handling.then((late) => {
+    void handled.then((late) => {
       this.#stragglers--;
       this.#madeRoom();
       return report(job, late, this.#overdue.signal, logger);
@@ -269,12 +267,15 @@ export class Worker implements AsyncDisposable {
   }
 
   async #handle(job: ClaimedJob): Promise<Outcome> {
-    const isAwaited = (): boolean => this.#stopping.signal.aborted && this.#running.has(job) && !job.isReporting;
+    const isHoldingUp = (): boolean => this.#stopping.signal.aborted && this.#running.has(job) && !job.isReporting;
+    const call: Handling = { job, isHoldingUp };
     try {
       // The end of its claim may have overtaken the take's response.
-      return { value: job.isCancelled || (await job.run(() => isHoldingUp.run(isAwaited, this.#handler, job))) };
+      return { value: job.isCancelled || (await job.run(() => handling.run(call, this.#handler, job))) };
     } catch (error) {
       return { error };
+    } finally {
+      call.job = undefined;
     }
   }
 

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { connect, type Job, type Lock, LockLost, router, Task } from "conclave-client";
+import { connect, type Job, type Lock, LockLost, router, Snooze, Task } from "conclave-client";
 import { aborted, Cluster, eventually, LONG } from "./harness.js";
 
 const cluster = await Cluster.start();
@@ -14,6 +14,23 @@ test("calls with an absent or empty owner exclude each other", async (t) => {
     await using _lock = await client.lock("ownerless", { owner });
     assert.equal(await client.lock("ownerless", { owner, ifAvailable: true }), null);
   }
+});
+
+test("a call of 0.1.7 that has changed says what to write instead", async (t) => {
+  const client = cluster.connect(t);
+  const [queue, work] = [client.queue("changed"), () => assert.fail()];
+  await client.lock("changed", { owner: "billing" });
+  const calls: [() => unknown, RegExp][] = [
+    [() => client.lock("changed", wrong({ ifAvailable: true }), work), /write tryLock/],
+    [() => client.lock("changed", { owner: "billing" }, work), /reentrant: true/],
+    [() => client.tryLock("changed", { owner: "billing" }, work), /reentrant: true/],
+    [() => Reflect.get(queue, "tryCancel")(1n), /write cancel/],
+    [() => queue.find(wrong({ body: "a" })).next(), /bodyContains/],
+    [() => queue.cancelMatching(wrong({ dead: true, body: undefined })), /bodyContains/],
+    [() => queue.redriveMatching(wrong({ error: "a" })), /errorContains/],
+    [() => new Task("a", wrong({ parse: () => ({}) })), /queue: "tasks"/],
+  ];
+  for (const [call, message] of calls) await assert.rejects(async () => call(), { message }, `${call}`);
 });
 
 test("tryLock runs its callback only with the lock", async (t) => {
@@ -45,7 +62,10 @@ test("wrong and misplaced arguments are rejected before anything is sent", async
     () => client.lock("a", {}, wrong("work")),
     () => client.lock("a", function* () {}),
     () => client.lock("a", { owner: wrong(0) }, work),
-    () => client.lock("a", { ifAvailable: wrong("false") }, work),
+    () => client.lock("a", { ifAvailable: wrong("false") }),
+    () => client.lock("a", { reentrant: true }, work),
+    () => client.lock("a", { owner: "me", reentrant: wrong("false") }, work),
+    () => client.despiteLoss(wrong(undefined)),
     () => client.lock("a", { signal: wrong(new AbortController()) }, work),
     () => client.tryLock("a", wrong(undefined)),
     () => client.queue(wrong(undefined)),
@@ -64,6 +84,10 @@ test("wrong and misplaced arguments are rejected before anything is sent", async
     () => queue.put("", { headers: wrong(new Map([["a", "b"]])) }),
     () => queue.put("", { headers: { a: wrong(1) } }),
     () => queue.put("", { key: wrong(Number.NaN) }),
+    ...["group", "key", "batch"].map((it) => () => queue.put("", { [it]: "" })),
+    () => queue.put("", { allowEmpty: true }),
+    () => new Snooze(Date.now()),
+    () => new Snooze(Date.now(), { group: true }),
     () => queue.put("", { due: wrong(Date.now()) }),
     () => queue.put("", { guard: wrong(false) }),
     () => queue.put("", { guard: wrong(Promise.resolve()) }),
@@ -77,7 +101,7 @@ test("wrong and misplaced arguments are rejected before anything is sent", async
     () => queue.configure({ attempts: Number.NaN }),
     () => queue.configure({ paused: wrong("no") }),
     () => queue.configure(wrong({ typo: 1 })),
-    () => new Task("a", wrong({})),
+    () => new Task("a", wrong({ queue: "a" })),
     () => echo.handle(wrong(undefined)),
     () => echo.enqueue(wrong({ value: 1 }), wrong(client)),
     () => router(wrong([echo.handle(work)])),
@@ -141,44 +165,5 @@ test("a wrong argument neither completes a job nor stops its worker", async (t) 
   await assert.rejects(job.complete("", wrong([{ queue: "running", body: "" }])), invalid);
   await assert.rejects(job.extend(0), invalid);
   await assert.rejects(job.extend(wrong("5")), { ...invalid, message: /^'5' is not a number/ });
-  assert.equal(await queue.tryCancel(job.number), true);
-});
-
-test("task arguments that JSON would lose are enqueued, with one warning for each name", async (t) => {
-  const [client, printed] = [cluster.connect(t), t.mock.method(console, "warn", () => {})];
-  const task = (name: string): Task<{ value: unknown }> => new Task(name, { parse: ({ value }) => ({ value }) });
-  for (const value of [1, Number.NaN, new Map([[1, 2]])]) await task("lossy").enqueue(client, { value });
-  assert.match(client.log.join("\n"), /^conclave: .*"lossy".*NaN at args.value.*$/);
-  for (const _ of [1, 2]) assert.equal(task("b").job({ value: Infinity }).body, '{"task":"b","args":{"value":null}}');
-  assert.equal(printed.mock.callCount(), 1);
-  await cluster.jobs("tasks", { ready: 3 });
-  assert.throws(() => new Task("b", { parse: () => ({}), strict: wrong("false") }), invalid);
-});
-
-test("a strict task rejects arguments that JSON would lose", () => {
-  const echo = new Task("echo", { strict: true, parse: ({ value }) => ({ value }) });
-  const collections = [new Map([[1, 2]]), new Set([1]), new Uint8Array(1), [Number.NaN]];
-  const others = [Number.NaN, Infinity, new Date(Number.NaN), /a/, new Error(), Promise.resolve()];
-  for (const value of [...collections, ...others]) assert.throws(() => echo.job({ value: { value } }), invalid);
-  class Point {
-    x = 1;
-    get length(): number {
-      return this.x;
-    }
-  }
-  const { body } = echo.job({ value: [new Point(), new Date(0), { absent: undefined, method() {} }, undefined] });
-  assert.equal(body, '{"task":"echo","args":{"value":[{"x":1},"1970-01-01T00:00:00.000Z",{},null]}}');
-});
-
-test("a strict task accepts what its `parse` restores or drops", () => {
-  const cases: [unknown, (value: never) => unknown][] = [
-    [Infinity, (it) => it ?? Infinity],
-    [new Uint8Array([1]), (it) => Uint8Array.from(Object.values(it))],
-    [{ id: 1, cache: new Map([[1, 2]]) }, ({ id }) => ({ id })],
-  ];
-  const job = (value: unknown, restore: (value: never) => unknown): object =>
-    new Task("restored", { strict: true, parse: (it) => ({ value: restore(wrong(it.value)) }) }).job({ value });
-  for (const [value, restore] of cases) assert.ok(job(value, restore));
-  assert.throws(() => job(Number.NaN, Number), invalid);
-  assert.throws(() => job(new Map([[1, 2]]), (it) => new Map(Object.entries(it))), invalid);
+  assert.equal(await queue.cancel(job.number), true);
 });

@@ -7,7 +7,7 @@ import { aborted, Cluster, eventually, LONG, TIMEOUT } from "./harness.js";
 
 const cluster = await Cluster.start();
 const [once, limit] = [{ keepResultMs: LONG, attempts: 1 }, { timeout: 2 * TIMEOUT }];
-const task = new Task("stop", { parse: () => ({}) });
+const task = new Task("stop", { queue: "tasks", parse: () => ({}) });
 
 type End = () => Promise<unknown>;
 
@@ -47,7 +47,7 @@ for (const isShared of [false, true]) {
     };
     const workers: Worker[] = queues.map((it) => it.work(handler, { concurrency: 2 }));
     await Promise.all(workers.map((it) => it.done));
-    for (const number of numbers) await queues[0].result(number, { waitMs: 0 });
+    for (const [index, number] of numbers.entries()) await queues[index % 2].result(number, { waitMs: 0 });
   });
 }
 

@@ -136,3 +136,36 @@ test("a worker runs one suspect at a time, and other jobs beside it", async (t) 
   await first.complete();
   assert.equal(`${(await next()).body}`, "suspect");
 });
+
+test("a group's next job starts once the cancelled one has returned, and no earlier", async (t) => {
+  const [queue, jobs, gate] = [cluster.connect(t).queue("stopping"), [] as Job[], new AbortController()];
+  for (const _ of [1, 2]) await queue.put("", { group: "ann" });
+  queue.work((job) => jobs.push(job) === 1 && aborted(gate.signal), { concurrency: 2 });
+  const first = await eventually("the first job", () => jobs[0]);
+  await queue.cancel(first.number);
+  await aborted(first.signal);
+  await assert.rejects(first.complete(), { name: "ClaimLost" });
+  assert.deepEqual([(await queue.stats()).stopping, jobs.length], [1, 1]);
+  gate.abort();
+  await eventually("the next job", () => jobs[1]);
+});
+
+test("a stop is confirmed with a release, also by a handler that was given up", async (t) => {
+  const released: string[] = [];
+  const endpoints = await proxy(t, cluster.endpoint, (_, body) => {
+    for (const { number } of JSON.parse(body || "{}").releases ?? []) released.push(number);
+    return undefined;
+  });
+  const client = cluster.connect(t, { endpoints });
+  const queue = client.queue("confirmed");
+  const number = await queue.put("", { group: "ann" });
+  queue.work(async (job) => {
+    await queue.cancel(job.number);
+    await eventually("the warning", () => client.log.join().includes("still runs"));
+    released.push("returned");
+  });
+  await eventually("the release", () => released.length > 1);
+  assert.deepEqual(released.slice(0, 2), ["returned", `${number}`]);
+  await cluster.jobs("confirmed", { stopping: 0 });
+  await client.close();
+});

@@ -113,7 +113,7 @@ test("a drain leaves a hung handler when its job or its signal is aborted", asyn
 });
 
 test("a drain runs tasks", async (t) => {
-  const [client, task] = [cluster.connect(t), new Task("ping", { parse: () => ({}) })];
+  const [client, task] = [cluster.connect(t), new Task("ping", { queue: "tasks", parse: () => ({}) })];
   const number = await task.enqueue(client, {}, { delayMs: LONG });
   await client.queue(task.queue).put("no task");
   const { errors } = await drain(client.queue(task.queue), router(task.handle(() => "pong")));
@@ -141,9 +141,13 @@ test("while a test cluster is the default, a drain refuses any other server", as
   assert.equal((await drain(other, () => {})).completed, 1);
 });
 
-// The tests of durations use up this option's one warning in their process.
-test("a delay that looks like a Unix time is logged once", async (t) => {
-  const client = cluster.connect(t);
-  await Promise.allSettled(["a", "b"].map((it) => client.queue("dated").put(it, { delayMs: Date.now() })));
-  assert.equal(client.log.filter((it) => it.includes("not a Unix time")).length, 1);
+test("a drain refuses a cluster that keeps its data, unless that is allowed", async (t) => {
+  const [real] = await Cluster.serve(t, ["real"], () => []);
+  const client = real.connect(t);
+  const queue = client.queue("renewals");
+  await queue.put("", { delayMs: LONG });
+  await assert.rejects(drain(queue, hang), /refusing to drain.*allowRealCluster/);
+  assert.equal((await queue.stats()).delayed, 1);
+  assert.equal((await drain(queue, () => {}, { allowRealCluster: true })).completed, 1);
+  await client.close();
 });

@@ -9,16 +9,20 @@ import {
   ConclaveError,
   type Grant,
   type Job,
+  type JobOptions,
   type Leadership,
+  LockLost,
   SessionLost,
+  Task,
   Unavailable,
   WaitTimeout,
   type Worker,
 } from "../dist/index.js";
 import { changeJobs } from "../dist/search.js";
+import { drain } from "../dist/testing.js";
 
 // The scenarios need counters in the client's session, which only its internals can offer.
-const engine = new Engine({ ttlMs: Number(process.env.DRIVER_TTL_MS) });
+const engine = new Engine({ ttlMs: { milliseconds: Number(process.env.DRIVER_TTL_MS) } });
 const client: Client = Reflect.construct(Client, [engine]);
 const grants = new Map<string, Grant>();
 const workers = new Map<string, Worker>();
@@ -56,7 +60,7 @@ async function despite<T>(kinds: (typeof ConclaveError)[], work: () => Promise<T
 
 const count = (name: string): Promise<string> => despite([SessionLost, Unavailable], () => add(name));
 
-async function ended({ signal }: Grant): Promise<void> {
+async function ended({ signal }: Grant | Job): Promise<void> {
   if (!signal.aborted) await once(signal, "abort");
 }
 
@@ -71,15 +75,54 @@ class Garbled extends Error {
 }
 
 async function handle(job: Job): Promise<unknown> {
-  const [action, ms] = job.body.toString().split(" ");
+  const [action, argument] = job.body.toString().split(" ");
   if (action === "hang") return new Promise(() => {});
   // Not even a string can be made of this.
   if (action === "crash") throw Object.create(null);
   if (action === "exit") return sleep(300).then(() => process.kill(process.pid, "SIGKILL"));
   if (action === "wrap") throw new Error("outer", { cause: new Error("inner") });
   if (action === "garble") throw new Garbled();
+  if (action === "linger") return linger(job, Number(argument));
+  if (action === "lock") return client.lock(argument, () => count(`${job.queue}-locked`));
   if (action !== "sleep") throw new Error("the job failed");
-  return sleep(Number(ms), "done", { signal: job.signal }).catch(() => count(`${job.queue}-ended`));
+  return sleep(Number(argument), "done", { signal: job.signal }).catch(() => count(`${job.queue}-ended`));
+}
+
+async function linger(job: Job, ms: number): Promise<void> {
+  await count(`${job.queue}-started`);
+  await ended(job);
+  await sleep(ms);
+  await count(`${job.queue}-ended`);
+}
+
+async function within(name: string, queue: string, signal: AbortSignal): Promise<string> {
+  let outcome = "";
+  const block = async (lock: Grant): Promise<void> => {
+    await count(`${name}-entered`);
+    await ended(lock);
+    await sleep(500);
+    const refusal = (error: unknown): string => (error instanceof LockLost ? "refused" : "applied");
+    outcome = await client
+      .queue(queue)
+      .put("stale")
+      .then(() => "applied", refusal);
+    await client.despiteLoss(() => client.queue(queue).put("recorded"));
+  };
+  await client.lock(name, { signal }, block).catch((error) => outcome || Promise.reject(error));
+  return outcome;
+}
+
+function jobOptions(words: string[]): JobOptions {
+  const given = new Map(words.map((it) => it.split("=") as [string, string | undefined]));
+  const [key, group, batch, after] = ["key", "group", "batch", "after"].map((it) => given.get(it));
+  return {
+    key,
+    group,
+    batch,
+    after: after?.split(","),
+    allowEmpty: given.has("allow_empty"),
+    replace: given.has("replace"),
+  };
 }
 
 /** The function of a leader loop or a slot loop. */
@@ -100,7 +143,7 @@ function owner(value: string): (grant: Leadership) => Promise<void> {
 
 /** `cancelMatching` does not tell what it has skipped. */
 async function change(action: "cancel" | "redrive", queue: string, body: string, signal: AbortSignal): Promise<string> {
-  const { count, skipped } = await changeJobs(engine, action, queue, { body }, { signal });
+  const { count, skipped } = await changeJobs(engine, action, queue, { bodyContains: body }, { signal });
   return `${count} ${skipped.length}`;
 }
 
@@ -166,8 +209,25 @@ function actions(id: string, signal: AbortSignal): Record<string, (...words: str
       return find(workers, id).done;
     },
     stop: (worker, ms) => find(workers, worker).stop({ timeoutMs: Number(ms) }),
-    // Any queue can wait for any job.
-    result: (number, ms) => client.queue("results").result(BigInt(number), { waitMs: Number(ms) }),
+    result: (queue, number, ms) => client.queue(queue).result(BigInt(number), { waitMs: Number(ms) }),
+    wait: (queue, number, ms) =>
+      client
+        .queue(queue)
+        .job(BigInt(number))
+        .wait({ waitMs: Number(ms) }),
+    "cancel-job": (queue, number) => client.queue(queue).cancel(BigInt(number)),
+    schedule: (queue, name) => client.schedule(name, { queue, body: "" }, { everyMs: 3_600_000 }).then(() => ""),
+    unschedule: (queue, name) => client.queue(queue).unschedule(name),
+    async "put-with"(queue, body, ...options) {
+      const { number, duplicate } = await client.queue(queue).offer(body, jobOptions(options));
+      return `${number} ${duplicate ? "duplicate" : "new"}`;
+    },
+    within: (name, queue) => within(name, queue, signal),
+    async "drain-test"(queue, allow) {
+      await drain(client.queue(queue), () => {}, { allowRealCluster: allow === "allow", signal });
+    },
+    damaged: (queue) =>
+      new Task("damaged", { queue, parse: ({ limit }) => ({ limit }) }).enqueue(client, { limit: Infinity }),
     try(name, ms) {
       const limits = { waitMs: 0, signal: AbortSignal.timeout(Number(ms)) };
       return despite([SessionLost], () => client.lock(name, limits, (lock) => lock.token));
@@ -187,12 +247,13 @@ function actions(id: string, signal: AbortSignal): Record<string, (...words: str
       (await client.slots(name, Number(total)).transfer(Number(index), { to, signal })).term,
     drain: (name, total, value) => client.slots(name, Number(total)).drain(value, { signal }),
     resume: (name, total, value) => client.slots(name, Number(total)).resume(value, { signal }),
-    hold: (name, ms) => client.lock(name, { atLeastMs: Number(ms), signal }, (lock) => lock.token),
+    hold: (name, ms) => client.lock(name, { atLeastMs: { milliseconds: Number(ms) }, signal }, (lock) => lock.token),
     timestamps: (callers, calls) => timestamps(Number(callers), Number(calls), signal),
     pin: (name) => pin(name, signal),
     "check-pin": (name, start) => client.safePoint(name).check(BigInt(start), { signal }),
     unpin: (start) => find(pins, start)(),
-    "hold-at": (name, hold, at, ms) => client.safePoint(name).hold(hold, { at: BigInt(at), ttlMs: Number(ms), signal }),
+    "hold-at": (name, hold, at, ms) =>
+      client.safePoint(name).hold(hold, { at: BigInt(at), ttlMs: { milliseconds: Number(ms) }, signal }),
     unhold: (name, hold) => client.safePoint(name).release(hold, { signal }),
     advance: (name, ms) => client.safePoint(name).advance({ keepMs: Number(ms), signal }),
     nest: (outer, inner, counter) =>
@@ -213,9 +274,10 @@ async function reply(id: string, command: string, words: string[]): Promise<stri
     if (controller.signal.aborted) return "error ABORTED";
     if (command === "preside" && !(error instanceof ConclaveError)) return "error UNKNOWN";
     if (!(error instanceof ConclaveError)) throw error;
-    if (command === "result" && error instanceof WaitTimeout) return "error WAIT_TIMEOUT";
+    if (["result", "wait"].includes(command) && error instanceof WaitTimeout) return "error WAIT_TIMEOUT";
+    if (error.message.startsWith("refusing to drain")) return "error REFUSED";
     const reason = error instanceof Unavailable ? "UNAVAILABLE" : error.reason || "UNKNOWN";
-    return ["try", "fill"].includes(command)
+    return ["try", "fill"].includes(command) || reason === "RESULT_DROPPED"
       ? `error ${reason} ${error.message.replace(/\s+/g, " ")}`
       : `error ${reason}`;
   }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { connect, Snooze } from "conclave-client";
+import { connect, type Millis, Snooze } from "conclave-client";
 import { Cluster, eventually } from "./harness.js";
 
 const cluster = await Cluster.start();
@@ -27,11 +27,10 @@ test("each call examines its durations", async (t) => {
   await (await election.campaign({ preemptAfterMs: 60 })).waitSteppingDown({ waitMs: 1 });
   const number = await queue.put("", { delayMs: 5 });
   await Promise.allSettled([
-    client.lock("cron", { atLeastMs: 300 }),
+    client.lock("cron", { waitMs: 30 }),
     client.putJobs([{ queue: "other", body: "", keepResultMs: 600 }]),
     client.schedule("often", { queue: "other", body: "", attemptTimeoutMs: 30 }, { everyMs: 30 }),
     election.transfer({ withinMs: 10 }),
-    gc.hold("backup", { at: 1n, ttlMs: 3600 }),
     gc.advance({ keepMs: 600 }),
     queue.result(number, { waitMs: 5 }),
   ]);
@@ -50,8 +49,23 @@ test("each call examines its durations", async (t) => {
       .map((it) => / of (.+) is read/.exec(it)?.[1])
       .sort()
       .join(),
-    "Snooze,a job,a job,a job,advance,campaign,connect,extend,hold,lock,result,schedule,stop,transfer,waitSteppingDown,work",
+    "Snooze,a job,a job,a job,advance,campaign,connect,extend,lock,result,schedule,stop,transfer,waitSteppingDown,work",
   );
+});
+
+test("a TTL, a lock-delay or a minimum hold that looks like seconds is rejected, unless it names its unit", async (t) => {
+  const client = cluster.connect(t);
+  const calls = [
+    (ttlMs: Millis) => cluster.connect(t, { ttlMs }),
+    (atLeastMs: Millis) => client.lock(`held-${JSON.stringify(atLeastMs)}`, { atLeastMs }),
+    (lockDelayMs: Millis) => client.lock("delayed", { lockDelayMs }, () => {}),
+    async (ttlMs: Millis) => client.safePoint("held").hold("backup", { at: await client.timestamp(), ttlMs }),
+  ];
+  for (const call of calls) {
+    for (const ms of [600, 3600]) await assert.rejects(async () => call(ms), new RegExp(`pass ${ms}000, or else`));
+    await assert.rejects(async () => call({ minutes: 5, milliseconds: 0 } as Millis), { reason: "INVALID_ARGUMENT" });
+    await call({ milliseconds: 3600 });
+  }
 });
 
 test("a rejected TTL is named with its unit", () => {

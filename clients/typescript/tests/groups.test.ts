@@ -158,7 +158,7 @@ test("a group's snooze lasts from a second to a day", async (t) => {
   const client = cluster.connect(t, { endpoints });
   const queue = client.queue("range");
   await queue.put("", { group: "acme", attempts: 1 });
-  const snoozes = [-5000, LONG, Date.now()].map((ms) => new Snooze(ms, { group: true }));
+  const snoozes = [-5000, LONG, 2 * DAY].map((ms) => new Snooze(ms, { group: true }));
   const drained = await drain(queue, () => snoozes.length > 0 && Promise.reject(snoozes.shift()));
   assert.deepEqual(drained, { ...NONE, completed: 1, snoozed: 3 });
   assert.deepEqual([...delays.values()], [1000, LONG, DAY]);

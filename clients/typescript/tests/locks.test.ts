@@ -24,7 +24,7 @@ test("a scope releases, also when it throws", async (t) => {
   const client = cluster.connect(t);
   {
     await using _lock = await client.lock("scope");
-    assert.equal(await client.lock("scope", { ifAvailable: true }, (lock) => lock), null);
+    assert.equal(await client.lock("scope", { ifAvailable: true }), null);
     await assert.rejects(client.lock("scope", { waitMs: 20 }), WaitTimeout);
   }
   await assert.rejects(
@@ -77,8 +77,8 @@ test("shared locks, semaphores, sets, reentry and downgrades", async (t) => {
   await client.lock(["x", { name: "rw", mode: "shared" }], async () => {
     assert.equal(await client.lock("x", { ifAvailable }), null);
   });
-  await client.lock("x", { owner: "me" }, async (outer) => {
-    assert.equal(await client.lock("x", { owner: "me" }, (inner) => inner.token), outer.token);
+  await client.lock("x", { owner: "me", reentrant: true }, async (outer) => {
+    assert.equal(await client.lock("x", { owner: "me", reentrant: true }, (inner) => inner.token), outer.token);
     assert.equal(await client.lock("x", { ifAvailable }), null);
   });
   await cluster.contenders("x", 0);
@@ -92,7 +92,10 @@ test("a forced release aborts the signal, fails the guard and fails the scope", 
     await cluster.force("forced");
     await aborted(lock.signal);
     assert.deepEqual(lock.lost, { reason: "forced", detail: "stuck" });
-    await assert.rejects(client.queue("guarded").put("late", { guard: lock }), LockLost);
+    await assert.rejects(
+      client.despiteLoss(() => client.queue("guarded").put("late", { guard: lock })),
+      LockLost,
+    );
     wasChecked = true;
   });
   await assert.rejects(holding, LockLost);

@@ -9,7 +9,7 @@ import { type FaultFor, proxy } from "./http-proxy.js";
 const cluster = await Cluster.start();
 const TOO_OLD = {
   reason: "UPGRADE_UNFINISHED",
-  message: /0\.1\.7 or later; upgrade the servers/,
+  message: /upgrade them to Conclave 0\.2\.0 or later/,
   mayHaveApplied: false,
 };
 const UNKNOWN_METHOD = { code: 12, reason: "UNKNOWN_METHOD", message: "no method at this path" };
@@ -44,6 +44,18 @@ test("a call is not repeated without an unknown field", async (t) => {
   const client = await connect(t, (_, body) => (body.includes("unordered") ? UNKNOWN_FIELD : undefined));
   await assert.rejects(client.queue("fields").setOrdering({ fair: true, unordered: false }), TOO_OLD);
   assert.equal(await client.queue("fields").settings(), undefined);
+});
+
+test("only the calls that need a field of 0.2.0 send it", async (t) => {
+  const isNew = (path: string, body: string): boolean =>
+    body.includes("reject_unknown_batches") || (path.endsWith("/unschedule") && body.includes('"queue"'));
+  const client = await connect(t, (path, body) => (isNew(path, body) ? UNKNOWN_FIELD : undefined));
+  const queue = client.queue("new");
+  await assert.rejects(queue.put("", { after: ["b"] }), TOO_OLD);
+  await assert.rejects(queue.unschedule("nightly"), TOO_OLD);
+  for (const options of [{}, { after: [] }, { after: ["b"], allowEmpty: true }]) await queue.put("", options);
+  await client.unschedule("nightly");
+  await client.close();
 });
 
 test("workers and loops end", async (t) => {

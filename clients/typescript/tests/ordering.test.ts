@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FoundJob, type Job, type JobFilter, type NewJob, Permanent, type Queue } from "conclave-client";
+import { type FoundJob, type Job, type JobFilter, type NewJob, Permanent, type Queue, Task } from "conclave-client";
 import { Cluster, eventually, LONG } from "./harness.js";
 import { type FaultFor, proxy } from "./http-proxy.js";
 
@@ -34,9 +34,9 @@ test("a search finds jobs by each condition, across steps", async (t) => {
   for (const _ of [1, 2]) await client.putJobs(many({ queue: "find", body: "other" }));
   const last = await queue.put("Last", { batch: "b", headers: { run: "7", empty: "" }, delayMs: LONG });
   const cases: [JobFilter, bigint[]][] = [
-    [{ body: "jürgen" }, [first]],
-    [{ body: Buffer.from("last") }, [last]],
-    [{ error: "BROKEN" }, [first]],
+    [{ bodyContains: "jürgen" }, [first]],
+    [{ bodyContains: Buffer.from("last") }, [last]],
+    [{ errorContains: "BROKEN" }, [first]],
     [{ headers: { run: "7" }, dead: false }, [first, last]],
     [{ headers: { empty: "" } }, [last]],
     [{ dead: true }, [first]],
@@ -61,7 +61,7 @@ test("a filter that would select every job by mistake is rejected", async (t) =>
   const queue = cluster.connect(t).queue("mistakes");
   await queue.put("");
   await bury(queue, 1);
-  const blanks = ["body", "error", "headers", "group", "batch", "key"].flatMap((name) =>
+  const blanks = ["bodyContains", "errorContains", "headers", "group", "batch", "key"].flatMap((name) =>
     ["", undefined, null, 0, [], {}, new Uint8Array()].map((value) => ({ dead: true, [name]: value })),
   );
   const headers = [{ a: undefined }, new Map([["a", "b"]])].map((it) => ({ dead: true, headers: it }));
@@ -101,12 +101,12 @@ test("a cancel spares a job that is done, with its key and its result", async (t
   const done = await queue.put("", options);
   await using _worker = queue.work(() => "sent");
   await queue.result(done);
-  assert.equal(await queue.tryCancel(done), false);
+  assert.equal(await queue.cancel(done), false);
   assert.equal(await queue.cancelMatching({ key: "k" }), 0);
   assert.equal(await queue.put("", options), done);
   assert.equal(`${await queue.result(done)}`, "sent");
   const waiting = await queue.put("", { delayMs: LONG, keepResultMs: LONG });
-  assert.equal(await queue.tryCancel(waiting), true);
+  assert.equal(await queue.cancel(waiting), true);
   const statuses = (await found(queue)).map((it) => it.status);
   assert.deepEqual(statuses, ["DONE"]);
 });
@@ -119,7 +119,7 @@ test("a redrive requeues only dead matches, and names those that it skips", asyn
   await Promise.all([queue.put("mail"), queue.put("other")]);
   await bury(queue, 1003);
   await queue.put("mail", { key: "k", delayMs: LONG });
-  assert.deepEqual(await queue.redriveMatching({ body: "mail" }), { count: 1001, skipped: [keyed] });
+  assert.deepEqual(await queue.redriveMatching({ bodyContains: "mail" }), { count: 1001, skipped: [keyed] });
   await cluster.jobs("redrive", { ready: 1001, dead: 2, delayed: 1 });
 });
 
@@ -129,7 +129,7 @@ test("a change fails over until it may have begun, and is not repeated after tha
   const faults: ReturnType<FaultFor>[] = [];
   const live = await proxy(t, cluster.endpoint, (path) => (path.endsWith("_matching") ? faults.shift() : undefined));
   const hung = await proxy(t, cluster.endpoint, () => "hung");
-  const [direct, filter] = [cluster.connect(t).queue("once"), { body: "x" }];
+  const [direct, filter] = [cluster.connect(t).queue("once"), { bodyContains: "x" }];
   await direct.put("x");
   faults.push(busy, [{ error: busy }]);
   const failingOver = cluster.connect(t, { endpoints: [hung, live] });
@@ -177,13 +177,25 @@ test("an ordering changes only what it names, and an unordered group passes a de
   assert.deepEqual(await ordering(), { halt_on_dead: true, group_concurrency: 1, fair: false, unordered: false });
 });
 
+test("a job that awaits an unknown batch is rejected on every path, unless it allows that", async (t) => {
+  const client = cluster.connect(t);
+  const [queue, after, unknown] = [client.queue("waiters"), ["misspelled"], { reason: "UNKNOWN_BATCH" }];
+  const task = new Task("report", { queue: "waiters", after, parse: () => ({}) });
+  await assert.rejects(queue.put("", { after }), { ...unknown, metadata: { batch: "misspelled" } });
+  await assert.rejects(client.putJobs([task.job({})]), unknown);
+  await assert.rejects(task.enqueue(client, {}), unknown);
+  const number = await task.enqueue(client, {}, { allowEmpty: true, attempts: 1 });
+  await using _worker = queue.work((job) => job.complete("", { enqueue: [task.job({})] }));
+  await assert.rejects(queue.result(number), { reason: "DEAD", message: /misspelled/ });
+});
+
 test("a job can await a batch that fails, and learns its counts", async (t) => {
   const client = cluster.connect(t);
   const [parts, whole, jobs] = [client.queue("parts"), client.queue("whole"), [] as Job[]];
   const part = (body: string): NewJob => ({ queue: "parts", body, batch: "book" });
   const numbers = await client.putJobs(["ok", "ok", "ok", "bad", "bad", "cancelled"].map(part));
   await whole.put("strict", { after: ["book"], evenIfFailed: false });
-  await whole.put("lenient", { after: ["book", "unknown"], evenIfFailed: true });
+  await whole.put("lenient", { after: ["book", "unknown"], allowEmpty: true, evenIfFailed: true });
   await parts.cancel(numbers[5]);
   await using _parts = parts.work((job) => `${job.body}` === "ok" || Promise.reject(new Permanent("bad")));
   await using _whole = whole.work((job) => jobs.push(job));

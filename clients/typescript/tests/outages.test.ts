@@ -65,7 +65,7 @@ test("a put's timeout says that nothing was enqueued if no server was reached", 
     () => unused.queue("refused").put("", options),
     () => used.queue("refused").put("", options),
     () => used.putJobs([{ queue: "refused", body: "" }], options),
-    () => new Task("refused", { parse: () => ({}) }).enqueue(used, {}, options),
+    () => new Task("refused", { queue: "refused", parse: () => ({}) }).enqueue(used, {}, options),
   ];
   for (const put of puts) {
     // The outcome is unknown if a put uses the old connection, or if its time ends during an attempt.

@@ -13,7 +13,7 @@ const wrong = (value: unknown): never => value as never;
 test("a job that the outbox cannot hold is rejected with the reason", async () => {
   const cases: [Partial<NewJob>, RegExp][] = [
     [{ batch: "b" }, /does not support batch/],
-    [{ after: ["b"], evenIfFailed: true }, /does not support after and even_if_failed/],
+    [{ after: ["b"], evenIfFailed: true }, /does not support after and even_if_failed$/],
     [{ body: Uint8Array.of(255) }, /the body is binary/],
     [{ body: "a\0" }, /the body has a NUL/],
     [{ body: `${"é".repeat(1 << 19)}x` }, /the body must have at most 1048576 bytes/],
@@ -31,7 +31,9 @@ test("a job that the outbox cannot hold is rejected with the reason", async () =
     [{ attempts: 2 ** 31 }, /attempts must be a 32-bit integer/],
     [{ replace: true }, /replace needs a key/],
     [{ delayMs: 1000, due: new Date() }, /delayMs and due exclude each other/],
-    [{ delayMs: 80 * CENTURY }, /before the year 10000/],
+    [{ delayMs: Date.now() }, /at most 20 years/],
+    [{ due: new Date(Date.now() / 1000) }, /made from seconds/],
+    [{ due: new Date(81 * CENTURY) }, /before the year 10000/],
     [{ keepKeyMs: CENTURY + 1, key: "k" }, /keepKeyMs must be at most 100 years/],
     [{ keepResultMs: CENTURY + 1 }, /keepResultMs must be at most 100 years/],
     [{ attemptTimeoutMs: CENTURY + 1 }, /attemptTimeoutMs must be at most 100 years/],

@@ -67,6 +67,8 @@ test("however a handler ends, its job is reported", async (t) => {
     [() => new Uint8Array([65]).buffer, "A"],
     [() => circular, { reason: "RESULT_DROPPED" }],
     [() => 1n, "1"],
+    [() => ({ ids: new Set([1]) }), { reason: "RESULT_DROPPED" }],
+    [() => Number.NaN, { reason: "RESULT_DROPPED" }],
     [() => "x".repeat(70_000), { reason: "RESULT_DROPPED" }],
     [throwing(undefined), { reason: "DEAD" }],
     [throwing(Object.assign(new Error("loop"), circular)), { message: /Error: loop/ }],
@@ -165,7 +167,17 @@ test("a stop that races with a take leaves no job claimed", async (t) => {
 test("settings change one by one, and statistics count the jobs", async (t) => {
   const queue = cluster.connect(t).queue("settings");
   const noGroups = { haltedGroups: 0, pausedGroups: 0, rateLimitedGroups: 0 };
-  const none = { ready: 0, delayed: 0, blocked: 0, claimed: 0, retrying: 0, dead: 0, held: 0, ...noGroups };
+  const none = {
+    ready: 0,
+    delayed: 0,
+    blocked: 0,
+    claimed: 0,
+    retrying: 0,
+    dead: 0,
+    held: 0,
+    stopping: 0,
+    ...noGroups,
+  };
   assert.deepEqual([await queue.settings(), await queue.stats()], [undefined, none]);
   const retries = { attempts: 3, backoffMs: 200, maxBackoffMs: 9000, jitterPercent: 10, attemptTimeoutMs: 7000 };
   const space = { maxJobs: 50, maxBytes: 2 ** 33, maxWaitingMs: LONG, keepDeadMs: LONG + 1, keepResultMs: 8000 };
@@ -230,6 +242,7 @@ test("a session is named after its host and process", async (t) => {
 });
 
 const send = new Task<{ to: string }, string>("send", {
+  queue: "tasks",
   parse({ to }) {
     if (typeof to !== "string") throw new TypeError("to must be a string");
     return { to };
@@ -238,7 +251,7 @@ const send = new Task<{ to: string }, string>("send", {
 
 test("tasks use the common format, and jobs that do not fit are dead at once", async (t) => {
   const client = cluster.connect(t);
-  const [queue, idle] = [client.queue("tasks"), new Task("idle", { parse: () => ({}) })];
+  const [queue, idle] = [client.queue("tasks"), new Task("idle", { queue: "tasks", parse: () => ({}) })];
   await using _worker = queue.work(
     router(
       send.handle(({ to }) => `sent to ${to}`),
@@ -298,6 +311,35 @@ test("a schedule enqueues jobs until it is deleted", async (t) => {
   assert.deepEqual((await cluster.post<{ schedules: [] }>("/v1/queue/list_schedules", {})).schedules, []);
 });
 
+test("a queue neither replaces nor deletes the schedule of another", async (t) => {
+  const client = cluster.connect(t);
+  const schedule = (queue: string): Promise<Date[]> => client.schedule("own", { queue, body: "" }, { everyMs: LONG });
+  await schedule("first");
+  await client.queue("second").unschedule("own");
+  await assert.rejects(client.queue("").unschedule("own"), { reason: "INVALID_NAME" });
+  await assert.rejects(schedule("second"), { reason: "NAME_IN_USE" });
+  await client.queue("first").unschedule("own");
+  await schedule("second");
+  await client.unschedule("own");
+});
+
+test("an offer tells whether its job was a duplicate", async (t) => {
+  const client = cluster.connect(t);
+  const queue = client.queue("offered");
+  const first = await queue.offer("", { key: "a" });
+  assert.deepEqual([first.duplicate, (await queue.offer("")).duplicate], [false, false]);
+  for (const replace of [false, true]) {
+    assert.deepEqual(await queue.offer("", { key: "a", replace }), { ...first, duplicate: true });
+  }
+  const offered = await client.offerJobs([..."babb"].map((key) => ({ queue: "offered", body: "", key })));
+  assert.deepEqual(
+    offered.map((it) => it.duplicate),
+    [false, true, true, true],
+  );
+  const task = new Task("once", { queue: "offered", key: "c", parse: () => ({}) });
+  for (const duplicate of [false, true]) assert.equal((await task.offer(client, {})).duplicate, duplicate);
+});
+
 test("mistakes that a type checker would find are rejected, and not ignored", async (t) => {
   const client = cluster.connect(t);
   const mistakes: object[] = [{ gaurd: {} }, { guard: null }, { delayMs: Number.NaN }, { priority: Number.NaN }];
@@ -339,7 +381,7 @@ test("every call rejects an unknown option", async (t) => {
     () => election.leader(typo),
     () => election.observe(typo).next(),
     () => client.election("typo-lead").lead(() => {}, typo),
-    async () => new Task("typo", { parse: () => ({}), ...typo }),
+    async () => new Task("typo", { queue: "typo", parse: () => ({}), ...typo }),
     async () => send.job({ to: "" }, typo),
     () => send.enqueue(client, { to: "" }, { queue: "other" } as object),
   ];

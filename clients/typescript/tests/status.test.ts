@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 import { type FoundJob, type JobFilter, type JobRef, Permanent, type Queue, Snooze } from "conclave-client";
 import { drain } from "conclave-client/testing";
 import { aborted, Cluster, eventually, LONG, TIMEOUT } from "./harness.js";
@@ -20,6 +21,7 @@ async function finished(queue: Queue, filter: JobFilter = {}): Promise<FoundJob[
 async function assertGone(ref: JobRef): Promise<void> {
   assert.equal(await ref.status(), undefined);
   await assert.rejects(ref.result({ waitMs: TIMEOUT }), { name: "JobFailed", reason: "NOT_FOUND" });
+  await assert.rejects(ref.wait({ waitMs: TIMEOUT }), { name: "JobFailed", reason: "NOT_FOUND" });
   assert.equal(await ref.cancel(), false);
 }
 
@@ -68,16 +70,32 @@ test("a dead job shows its error, and a cancelled one is gone unless it is kept"
   await assert.rejects(dead.result(), { reason: "DEAD" });
 });
 
-test("a job of another queue looks gone, except to the calls that reach every queue", async (t) => {
+test("a job of another queue looks gone", async (t) => {
   const client = cluster.connect(t);
   const [docs, billing] = [client.queue("docs"), client.queue("billing")];
   const done = await billing.put("", { keepResultMs });
   await drain(billing, () => "invoice");
   const waiting = await billing.put("");
   for (const number of [done, waiting, 0n, 2n ** 64n - 1n, 2n ** 64n]) await assertGone(docs.job(number));
-  assert.equal((await billing.job(waiting).status())?.status, "READY");
-  assert.equal(`${await docs.result(done)}`, "invoice");
-  assert.equal(await docs.tryCancel(waiting), true);
+  await assert.rejects(docs.result(done), { reason: "NOT_FOUND" });
+  assert.deepEqual([await docs.cancel(waiting), await billing.cancel(waiting)], [false, true]);
+});
+
+test("a result that was not kept is a failure, except to a wait for the end", async (t) => {
+  const queue = cluster.connect(t).queue("unkept");
+  const ref = queue.job(await queue.put(""));
+  await assert.rejects(ref.wait({ waitMs: 1 }), { name: "WaitTimeout" });
+  await ref.cancel();
+  // The job must end while the server has both waits, which nothing shows.
+  await eventually("waits that see the end", async () => {
+    const job = queue.job(await queue.put(""));
+    const ends = Promise.allSettled([job.result(), job.wait()]);
+    await drain(queue, () => sleep(200, 42));
+    const [result, wait] = await ends;
+    assert.ok(result.status === "rejected");
+    assert.match(result.reason.message, /keepResultMs/);
+    return result.reason.reason === "RESULT_DROPPED" && wait.status === "fulfilled";
+  });
 });
 
 test("a job that the user may not read looks gone, but a failed login is an error", async (t) => {
@@ -134,17 +152,17 @@ test("a search of finished jobs lists each kept job once, the last to finish fir
   assert.deepEqual([all[0].number, all[0].status], [last, "CANCELLED"]);
   const start = { body: Buffer.from(body.slice(0, 100)), bodyBytes: body.length, headers: {}, batch: "" };
   assert.deepEqual(all.at(-1), { ...(await queue.job(first).status()), ...start });
-  for (const filter of [{ group: "ann" }, { key: "k" }, { body: "report" }]) {
+  for (const filter of [{ group: "ann" }, { key: "k" }, { bodyContains: "report" }]) {
     assert.deepEqual(await finished(queue, filter), all.slice(-1));
   }
-  assert.deepEqual(await finished(queue, { body: "tail" }), []);
+  assert.deepEqual(await finished(queue, { bodyContains: "tail" }), []);
   assert.equal((await queue.find({ finished: false }).next()).value?.number, waiting);
 });
 
 test("`finished` is only for a search, and allows few conditions", async (t) => {
   const queue = cluster.connect(t).queue("conditions");
   await queue.put("", { group: "ann" });
-  for (const filter of [{ error: "x" }, { dead: true }, { batch: "b" }, { finished: "yes" as never }]) {
+  for (const filter of [{ errorContains: "x" }, { dead: true }, { batch: "b" }, { finished: "yes" as never }]) {
     await assert.rejects(finished(queue, filter), invalid);
   }
   await assert.rejects(queue.cancelMatching({ finished: true, group: "ann" }), invalid);
