@@ -4,17 +4,25 @@ import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ExecutorService;
-import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.SynchronousQueue;
 import java.util.concurrent.ThreadPoolExecutor;
 import java.util.concurrent.TimeUnit;
 
 /** The client's daemon threads. {@link #THREADS} has no limit, so no work can delay a renewal. */
 final class Background {
-  static final ExecutorService THREADS = Executors.newCachedThreadPool(Background::thread);
+  static final ExecutorService THREADS =
+      new ThreadPoolExecutor(
+          0, Integer.MAX_VALUE, 1, TimeUnit.MINUTES, new SynchronousQueue<>(), Background::thread) {
+        @Override
+        protected void afterExecute(Runnable work, Throwable failure) {
+          // A handler may have passed a grant on, or left it open.
+          Blocks.leaveAll();
+        }
+      };
 
   /** Not the timer of {@code CompletableFuture}, which the application's callbacks can block. */
   private static final ScheduledThreadPoolExecutor TIMER =

@@ -43,7 +43,8 @@ final class Claims {
     held.values().forEach(it -> it.lose(StopReason.LOST));
   }
 
-  synchronized void onEnded(JsonNode event) {
+  /** Returns false if no handler has the job. None can start for it afterwards. */
+  synchronized boolean onEnded(JsonNode event) {
     Map<String, Object> claim = Job.claimOf(event.path("claim"));
     StopReason reason = StopReason.ofClaimEnd(event.path("reason").asText());
     if (held.containsKey(claim)) {
@@ -51,6 +52,7 @@ final class Claims {
     } else if (earlyEnds.putIfAbsent(claim, reason) == null && earlyEnds.size() > EARLY_ENDS_MAX) {
       earlyEnds.remove(earlyEnds.keySet().iterator().next());
     }
+    return held.containsKey(claim);
   }
 
   synchronized void onAttached(JsonNode attached) {

@@ -23,7 +23,7 @@ public final class Client implements AutoCloseable {
     initialize(
         ConclaveException.class, Diagnosis.class, Failure.class, Log.class, Loss.Reason.class);
     initialize(Callbacks.class, Grant.class, LogContext.class, TraceContext.class);
-    initialize(StopReason.class);
+    initialize(Blocks.class, Handling.class, StopReason.class);
   }
 
   /** Code that calls a client. */
@@ -77,6 +77,14 @@ public final class Client implements AutoCloseable {
    */
   public static <T> T within(Duration time, Calls<T> calls) throws InterruptedException {
     return Time.within(Time.millis(time), calls);
+  }
+
+  /**
+   * Lets the calls write although a lock, leadership or slot of this thread is lost, such as to
+   * record that failure. See {@link Grant}.
+   */
+  public static <T> T despiteLoss(Calls<T> calls) throws InterruptedException {
+    return Blocks.despiteLoss(calls);
   }
 
   /** Waits for an exclusive lock, in FIFO order. Not reentrant. An interrupt cancels the wait. */
@@ -226,7 +234,9 @@ public final class Client implements AutoCloseable {
     givenUp = cleanedUp();
   }
 
+  /** The session for a write. A lost block fails here, since it need not wait for a new one. */
   Session session() throws InterruptedException {
+    Blocks.checkWrite(transport);
     CompletableFuture<Session> current = currentSession();
     if (!Time.await(current, Time.FOREVER)) {
       throw transport.overdue(false);
@@ -238,6 +248,10 @@ public final class Client implements AutoCloseable {
       e.mayHaveApplied = false;
       throw e;
     }
+  }
+
+  String sessionName() {
+    return name.isEmpty() ? ProcessName.get() : name;
   }
 
   /** Call it with whatever has ended a worker or a loop; see {@link Session#abandonIfBroken}. */
@@ -309,11 +323,7 @@ public final class Client implements AutoCloseable {
       } else if (opening != null) {
         setback = "failed to open a session: " + opening.handle((value, e) -> e).join();
       }
-      opening =
-          Background.call(
-              () ->
-                  Session.open(
-                      transport, timestamps, ttl, name.isEmpty() ? ProcessName.get() : name));
+      opening = Background.call(() -> Session.open(transport, timestamps, ttl, sessionName()));
       if (hasLostSession) {
         // A logger may block, or call this client.
         opening.thenAcceptAsync(

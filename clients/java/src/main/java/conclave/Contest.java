@@ -13,7 +13,7 @@ record Contest(Client client, String method, List<String> names, Map<String, Obj
   record Won(
       Client client,
       Session session,
-      String name,
+      List<String> names,
       String owner,
       String party,
       long token,
@@ -62,7 +62,7 @@ record Contest(Client client, String method, List<String> names, Map<String, Obj
   private <G extends Grant> G acquire(long wait, Function<Won, G> kind)
       throws InterruptedException {
     Session session = client.session();
-    String party = isLock() ? session.holdings.enclosingParty() : null;
+    String party = isLock() ? Blocks.enclosingParty(session) : null;
     String owner = newOwner();
     try (var request = new Request(session)) {
       var fields = Wire.with(body, "owner", owner, "party", party);
@@ -73,8 +73,9 @@ record Contest(Client client, String method, List<String> names, Map<String, Obj
       G grant =
           kind.apply(
               new Won(
-                  client, session, name(), owner, party == null ? owner : party, token, revision));
+                  client, session, names, owner, party == null ? owner : party, token, revision));
       session.holdings.add(grant);
+      Blocks.enter(grant);
       return grant;
     }
   }

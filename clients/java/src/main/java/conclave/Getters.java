@@ -10,9 +10,6 @@ import java.util.stream.IntStream;
  * need them. They only fill in what is missing or null, so no component is lost.
  */
 final class Getters {
-  static final String WARNING =
-      "a record's getters differ from its components, and only fill in what is null, or missing in"
-          + " a nested record; mark each with @JsonProperty or @JsonIgnore";
 
   private Getters() {}
 

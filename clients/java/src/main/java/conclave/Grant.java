@@ -4,10 +4,19 @@ import com.fasterxml.jackson.databind.JsonNode;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicBoolean;
 
-/** A held lock, or several. It belongs to no thread: any may use and close it. */
+/**
+ * A held lock, or several. Any thread may use and close it.
+ *
+ * <p>Once it is known to be lost, and until it is closed, the thread that acquired it can write
+ * nothing through the same client: puts, cancels, schedules, further locks and the like throw
+ * {@link LockLostException}. The same holds on the thread of a leader's service or a slot's work.
+ * {@link Client#despiteLoss} is the way out. Only a {@link #guard} stops a write that is already on
+ * its way.
+ */
 public sealed class Grant implements AutoCloseable permits Leadership {
   private static final Loss RELEASED = new Loss(Loss.Reason.RELEASED);
 
@@ -20,13 +29,16 @@ public sealed class Grant implements AutoCloseable permits Leadership {
   /** Who holds it, as far as the deadlock report is concerned. */
   final String party;
 
-  volatile Thread thread = Thread.currentThread();
+  /** The grants of the thread whose block it is, or null; see {@link Blocks}. */
+  volatile Set<Grant> block;
+
   final CompletableFuture<Loss> ended = new CompletableFuture<>();
   private final CompletableFuture<Loss> lost = new CompletableFuture<>();
   final CompletableFuture<Void> released = new CompletableFuture<>();
   private final AtomicBoolean isClosed = new AtomicBoolean();
   private final String name, releaseMethod;
   private final long token;
+  private final boolean isSet;
   private final ContextLoader loader;
 
   /** Whether the release may have succeeded before the session ended. */
@@ -40,7 +52,8 @@ public sealed class Grant implements AutoCloseable permits Leadership {
     this.releaseMethod = releaseMethod;
     session = won.session();
     loader = won.client().loader;
-    name = won.name();
+    name = won.names().get(0);
+    isSet = won.names().size() > 1;
     party = won.party();
     token = won.token();
     revision = won.revision();
@@ -83,6 +96,15 @@ public sealed class Grant implements AutoCloseable permits Leadership {
     return lost.thenApplyAsync(it -> it, ContextLoader.current().or(loader)::execute);
   }
 
+  /**
+   * Ends the tie to the thread that acquired it, whose writes then no longer depend on it. Call it
+   * if that thread passes the grant on, and turns to unrelated work.
+   */
+  public Grant detach() {
+    Blocks.leave(this);
+    return this;
+  }
+
   /** Makes an exclusive lock shared, with the same token. There is no upgrade. */
   public void downgrade() throws InterruptedException {
     check();
@@ -104,13 +126,15 @@ public sealed class Grant implements AutoCloseable permits Leadership {
     boolean isFirst = !isClosed.getAndSet(true);
     if (isFirst) {
       lose(loss().orElse(RELEASED));
+      detach();
       session.holdings.remove(this);
       session.track(released);
     }
     boolean wasInterrupted = Thread.interrupted();
     try {
       if (isFirst) {
-        // A lost grant is released too: that ends its lock-delay and frees the rest of a set.
+        // A lost grant is released too: its successor waits for that, and so does the rest of a
+        // set.
         releaseOrHandOver();
       }
       Time.await(released, Time.FOREVER);
@@ -129,6 +153,10 @@ public sealed class Grant implements AutoCloseable permits Leadership {
     if (ended.complete(loss) && loss != RELEASED) {
       lost.complete(loss);
     }
+  }
+
+  String describe(Loss loss) {
+    return name + " is no longer held: " + session.explain(loss);
   }
 
   JsonNode sendRelease(Request request, Map<String, Object> body) throws InterruptedException {
@@ -154,7 +182,7 @@ public sealed class Grant implements AutoCloseable permits Leadership {
     try {
       JsonNode response = sendRelease(request, identity);
       if (response.path("lost").asBoolean()) {
-        lost.complete(new Loss(Loss.Reason.KEY_DELETED));
+        lost.complete(new Loss(isSet ? Loss.Reason.KEY_DELETED : Loss.Reason.FORCED));
       }
     } catch (UnavailableException overdue) {
       return;
@@ -181,7 +209,7 @@ public sealed class Grant implements AutoCloseable permits Leadership {
   }
 
   private void fail(Loss loss) {
-    var error = new LockLostException(name + " is no longer held: " + session.explain(loss));
+    var error = new LockLostException(describe(loss));
     error.mayHaveApplied = isInDoubt;
     throw error;
   }

@@ -40,7 +40,7 @@ public final class GroupLimits {
 
   /**
    * How many jobs run at a time, in place of {@link Ordering#groupConcurrency}. Jobs that were
-   * enqueued under {@link Ordering#haltOnDead} ignore it.
+   * enqueued while {@link Ordering#haltOnDead} was set explicitly ignore it.
    */
   public GroupLimits concurrency(int count) {
     return new GroupLimits(rate, QueueOptions.checked(count));

@@ -78,12 +78,6 @@ final class Holdings {
     return CompletableFuture.allOf(releases.toArray(CompletableFuture<?>[]::new));
   }
 
-  /** The party of a grant that the current thread has acquired and not released, or null. */
-  synchronized String enclosingParty() {
-    var own = grants.values().stream().filter(it -> it.thread == Thread.currentThread());
-    return own.findAny().map(it -> it.party).orElse(null);
-  }
-
   void follow() throws InterruptedException {
     for (int failures = 0; session.loss() == null; failures++) {
       try {
@@ -99,7 +93,11 @@ final class Holdings {
     JsonNode event = Wire.decode(line).path("result");
     if (event.has("claim_ended")) {
       // Its revision says nothing about grants.
-      session.claims.onEnded(event.get("claim_ended"));
+      JsonNode ended = event.get("claim_ended");
+      if (!session.claims.onEnded(ended)) {
+        // The response to a repeated take may lack the job, and no handler would confirm its stop.
+        session.cleanUp(session.releases, () -> Job.confirmStop(session, ended.path("claim")));
+      }
       return;
     }
     long revision = event.path("revision").asLong();

@@ -72,7 +72,7 @@ public final class Job {
 
   /**
    * Whether the job is dead if this run fails. That can hold in several runs, after a snooze or a
-   * lost worker, and a job can die without its handler. So read it only where an error is caught.
+   * stop, and a job can die without its handler. So read it only where an error is caught.
    */
   public boolean isLastAttempt() {
     return taken.path("last_attempt").asBoolean();
@@ -120,8 +120,8 @@ public final class Job {
   }
 
   /**
-   * The batches of {@link NewJob#after} that held it, by name. One that had finished before it was
-   * enqueued is absent.
+   * The batches of {@link NewJob#after}, by name. One that was unknown when it was enqueued, which
+   * needs {@link NewJob#allowEmpty}, is absent.
    */
   public Map<String, BatchOutcome> awaited() {
     var batches = new LinkedHashMap<String, BatchOutcome>();
@@ -305,6 +305,15 @@ public final class Job {
       Session session = jobs.iterator().next().session;
       jobs.forEach(session.claims::remove);
       giveUp(jobs, Wire.object("releases", jobs.stream().map(it -> it.claim).toList()));
+    }
+  }
+
+  /** Frees the place of a claim that has ended, and for which no handler runs. */
+  static void confirmStop(Session session, JsonNode claim) throws InterruptedException {
+    try {
+      report(session, Wire.object("releases", List.of(claimOf(claim))));
+    } catch (ConclaveException e) {
+      Log.debug("the place of a claim is left to expire: " + e.getMessage());
     }
   }
 

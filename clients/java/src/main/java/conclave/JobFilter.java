@@ -27,16 +27,19 @@ public final class JobFilter {
   }
 
   /**
-   * The body contains this, ignoring ASCII case, literally or with JSON's escapes. At most 1,024
-   * bytes.
+   * The body contains this, ignoring ASCII case, literally or with JSON's escapes. So {@code
+   * order-17} also matches {@code order-170}. At most 1,024 bytes.
    */
-  public JobFilter body(String part) {
-    return with("body", nonEmpty("body", part).getBytes(UTF_8));
+  public JobFilter bodyContains(String part) {
+    return with("body", nonEmpty("bodyContains", part).getBytes(UTF_8));
   }
 
-  /** The error of the last failed attempt contains this, in the same way as for {@link #body}. */
-  public JobFilter error(String part) {
-    return with("error", nonEmpty("error", part));
+  /**
+   * The error of the last failed attempt contains this, in the same way as for {@link
+   * #bodyContains}.
+   */
+  public JobFilter errorContains(String part) {
+    return with("error", nonEmpty("errorContains", part));
   }
 
   /** The job has this header, with exactly this value. Repeat it for several headers. */
@@ -56,7 +59,7 @@ public final class JobFilter {
   /**
    * Selects among the done and cancelled jobs that are kept for {@link NewJob#keepResult}, instead
    * of the others. Only {@link JobQueue#find} accepts it, and only with {@link #group}, {@link
-   * #key} and {@link #body}, which sees the first 100 bytes.
+   * #key} and {@link #bodyContains}, which sees the first 100 bytes.
    */
   public JobFilter finished() {
     return isFinished() ? this : with("finished", true);

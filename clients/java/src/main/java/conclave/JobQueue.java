@@ -9,16 +9,11 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
-import java.util.function.Supplier;
 
 /** A queue. Each job is delivered to one worker at a time, until it is completed. */
 public final class JobQueue {
-  /** Below the time after which proxies end a silent request. */
-  private static final long POLL = 45_000;
 
   private static final int FOUND_PER_CALL = 1000;
-  private static final String GONE =
-      " does not exist, or is finished and was put without keepResult";
 
   final Client client;
   final String name;
@@ -47,11 +42,27 @@ public final class JobQueue {
 
   /** Enqueues up to 1,000 jobs atomically, and returns their numbers. */
   public List<Long> putAll(List<NewJob> jobs) throws InterruptedException {
-    return enqueue(jobs, null);
+    return Receipt.numbersOf(putAllWithReceipts(jobs));
   }
 
   /** Like {@link #putAll(List)}, if the guard holds. */
   public List<Long> putAll(List<NewJob> jobs, Guard guard) throws InterruptedException {
+    return Receipt.numbersOf(putAllWithReceipts(jobs, guard));
+  }
+
+  /** Like {@link #put(NewJob)}, and also tells whether another job had its key. */
+  public Receipt putWithReceipt(NewJob job) throws InterruptedException {
+    return putAllWithReceipts(List.of(job)).get(0);
+  }
+
+  /** Like {@link #putAll(List)}, and also tells which jobs were duplicates. */
+  public List<Receipt> putAllWithReceipts(List<NewJob> jobs) throws InterruptedException {
+    return enqueue(jobs, null);
+  }
+
+  /** Like {@link #putAllWithReceipts(List)}, if the guard holds. */
+  public List<Receipt> putAllWithReceipts(List<NewJob> jobs, Guard guard)
+      throws InterruptedException {
     return enqueue(jobs, Objects.requireNonNull(guard));
   }
 
@@ -65,43 +76,19 @@ public final class JobQueue {
     return new JobRef(this, number);
   }
 
-  /**
-   * Waits for the result of a job with {@link NewJob#keepResult}, through its attempts and outages.
-   * The job may be in any queue, so use {@link #job} for a number that comes from outside.
-   *
-   * @throws JobFailedException if it has none
-   */
+  /** Short for {@link JobRef#result()} of {@link #job}. */
   public byte[] result(long number) throws InterruptedException {
-    return awaitResult(number, Time.FOREVER);
+    return job(number).result();
   }
 
-  /**
-   * Like {@link #result(long)}, for a limited time, which may be zero.
-   *
-   * @throws WaitTimeoutException if the job has not finished by then
-   * @throws UnavailableException if the cluster does not respond within the client's further
-   *     timeout
-   */
+  /** Short for {@link JobRef#result(Duration)} of {@link #job}. */
   public byte[] result(long number, Duration wait) throws InterruptedException {
-    return awaitResult(number, Time.millis(wait));
+    return job(number).result(wait);
   }
 
-  /**
-   * Deletes a job. If it is running, its handler is interrupted. A job that is done keeps its key
-   * and its result. The job may be in any queue, so use {@link #job} for a number that comes from
-   * outside.
-   */
-  public void cancel(long number) throws InterruptedException {
-    tryCancel(number);
-  }
-
-  /**
-   * Like {@link #cancel}, and returns false if the job is done or gone. It is also gone if this
-   * call has deleted it, lost the response and tried again.
-   */
-  public boolean tryCancel(long number) throws InterruptedException {
-    var body = Wire.object("numbers", List.of(number));
-    return !client.transport.call("queue/cancel", body).path("numbers").isEmpty();
+  /** Short for {@link JobRef#cancel} of {@link #job}. */
+  public boolean cancel(long number) throws InterruptedException {
+    return job(number).cancel();
   }
 
   /**
@@ -227,11 +214,13 @@ public final class JobQueue {
   }
 
   /**
-   * Enqueues the job at the times of a cron expression. Replaces the cluster's schedule of this
-   * name, so every process may call it at its start.
+   * Enqueues the job at the times of a cron expression. Replaces the queue's schedule of this name,
+   * so every process may call it at its start. If the job names a {@link NewJob#queue}, as that of
+   * a task does, the schedule belongs to that queue.
    *
    * @param zone an IANA region such as {@code Asia/Tokyo}, or UTC. The cluster rejects other
    *     offsets, such as {@code +09:00} or {@code GMT+9}.
+   * @throws ConclaveException with {@code NAME_IN_USE} if another queue has a schedule of this name
    */
   public void schedule(String schedule, String cron, ZoneId zone, NewJob job)
       throws InterruptedException {
@@ -248,9 +237,10 @@ public final class JobQueue {
         Wire.object("name", schedule, "every_ms", Time.millis(every), "job", job.encode(name)));
   }
 
-  /** Deletes a schedule. The jobs that it has enqueued remain. */
+  /** Deletes a schedule if it is this queue's. The jobs that it has enqueued remain. */
   public void unschedule(String schedule) throws InterruptedException {
-    client.transport.call("queue/unschedule", Wire.object("name", schedule));
+    client.transport.call(
+        "queue/unschedule", Wire.object("name", schedule, "queue", nonEmptyName()));
   }
 
   /** Waits for up to {@code count} jobs. If it fails or is interrupted, it leaves none claimed. */
@@ -258,13 +248,21 @@ public final class JobQueue {
     return JobSource.of(this).take(count, Time.FOREVER);
   }
 
-  private List<Long> enqueue(List<NewJob> jobs, Guard guard) throws InterruptedException {
+  /** The cluster would take an empty name for any queue. */
+  private String nonEmptyName() {
+    if (name.isEmpty()) {
+      throw new IllegalArgumentException("the queue's name is empty");
+    }
+    return name;
+  }
+
+  private List<Receipt> enqueue(List<NewJob> jobs, Guard guard) throws InterruptedException {
     return client.traces.put(
         jobs.stream().map(it -> it.encode(name)).toList(),
         traced -> {
           var body = Wire.object("jobs", traced, "guard", Guard.encode(guard));
           JsonNode response = client.session().ask("queue/put", body, Transport.Kind.ORDINARY);
-          return Wire.longs(response.path("numbers"));
+          return Receipt.of(response);
         });
   }
 
@@ -286,58 +284,5 @@ public final class JobQueue {
     return after < upTo
         ? Optional.of(Wire.object("after", after, "up_to", upTo))
         : Optional.empty();
-  }
-
-  byte[] awaitResult(long number, long wait) throws InterruptedException {
-    return resultOf(number, awaitOutcome(number, wait));
-  }
-
-  static JobFailedException notFound(long number) {
-    return new JobFailedException("NOT_FOUND", "job " + number + GONE);
-  }
-
-  private static byte[] resultOf(long number, JsonNode job) {
-    String outcome =
-        job.path("result_dropped").asBoolean() ? "RESULT_DROPPED" : job.path("outcome").asText();
-    if (outcome.equals("DONE")) {
-      return Wire.bytes(job.path("result"));
-    }
-    throw new JobFailedException(
-        outcome,
-        "job "
-            + number
-            + switch (outcome) {
-              case "DEAD" -> " is dead: " + job.path("error").asText();
-              case "CANCELLED" -> " was cancelled";
-              case "RESULT_DROPPED" -> " is done, but its result was dropped";
-              default -> GONE;
-            });
-  }
-
-  private JsonNode awaitOutcome(long number, long wait) throws InterruptedException {
-    long end = Time.now() + wait;
-    do {
-      long next = Math.max(Math.min(end - Time.now(), POLL), 0);
-      try {
-        Optional<JsonNode> finished = client.waits.run(number, next, it -> outcome(number, it));
-        if (finished.isPresent()) {
-          return finished.get();
-        }
-      } catch (UnavailableException e) {
-        if (Time.isOverdue() || Time.now() >= end) {
-          throw e;
-        }
-      }
-    } while (Time.now() < end);
-    throw new WaitTimeoutException("job " + number + " has not finished in time");
-  }
-
-  private Optional<JsonNode> outcome(long number, long wait) throws InterruptedException {
-    long end = Time.now() + wait;
-    Supplier<Map<String, Object>> body =
-        () -> Wire.object("number", number, "wait_ms", Math.max(end - Time.now(), 0));
-    JsonNode job =
-        client.transport.call("queue/wait", body, Transport.Kind.of(wait), client.transport.closed);
-    return Optional.of(job).filter(it -> !it.path("outcome").asText().equals("PENDING"));
   }
 }

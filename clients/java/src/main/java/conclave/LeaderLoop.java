@@ -93,6 +93,8 @@ public final class LeaderLoop {
 
   private void lead() throws InterruptedException, ExecutionException {
     while (true) {
+      // Below, the loss of an enclosing grant would pass for that of the term.
+      Blocks.checkWrite(client.transport);
       Throwable failure = null;
       try {
         boolean wasAsked;
@@ -138,7 +140,7 @@ public final class LeaderLoop {
     var failure = new AtomicReference<Throwable>();
     Background.Action term =
         () -> {
-          leadership.thread = Thread.currentThread();
+          Blocks.enter(leadership);
           service.serve(leadership);
         };
     ContextLoader loader =

@@ -9,8 +9,9 @@ import java.util.concurrent.locks.Lock;
  * An exclusive lock as a {@link Lock}: it belongs to a thread, and is reentrant. A client's views
  * of one name are the same lock.
  *
- * <p>After a loss, every reentry throws {@link LockLostException}, even {@code tryLock}. So does
- * the last {@code unlock}, after which the thread can acquire the lock again.
+ * <p>After a loss, every reentry throws {@link LockLostException}, even {@code tryLock}. So do the
+ * writes of the thread, as for a {@link Grant}, and the last {@code unlock}, after which the thread
+ * can acquire the lock again.
  */
 public final class LockView implements Lock {
   record Holder(String name, Thread thread) {}
@@ -30,10 +31,20 @@ public final class LockView implements Lock {
     return hold().grant;
   }
 
-  /** An interrupt does not end the wait, but moves it to the end of the queue. */
+  /**
+   * An interrupt does not end the wait, but moves it to the end of the queue.
+   *
+   * @throws ConclaveException with {@code STALE_CLAIMS} in a handler that is told to stop
+   */
   @Override
   public void lock() {
-    Time.uninterruptibly(() -> enter(Time.FOREVER));
+    Time.uninterruptibly(
+        () -> {
+          if (!client.holds.containsKey(holder())) {
+            Handling.checkUninterruptibleWait();
+          }
+          return enter(Time.FOREVER);
+        });
   }
 
   @Override

@@ -50,7 +50,8 @@ final class Membership {
     }
     highestToken = token;
     var slot =
-        new Slot(new Contest.Won(slots.client, session, election, owner, owner, token, token));
+        new Slot(
+            new Contest.Won(slots.client, session, List.of(election), owner, owner, token, token));
     session.holdings.add(slot);
     if (isLeaving) {
       // Until the cluster knows of the drain and asks for it, a resigned slot would come back.

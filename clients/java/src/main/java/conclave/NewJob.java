@@ -7,9 +7,13 @@ import java.time.Instant;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.stream.Stream;
 
 /** A job to enqueue. Immutable: each option returns a copy. */
 public final class NewJob {
+  /** Not a field of the request, which has its opposite. */
+  private static final String ALLOW_EMPTY = "allow_empty";
+
   final Map<String, Object> fields;
 
   private NewJob(Map<String, Object> fields) {
@@ -40,7 +44,7 @@ public final class NewJob {
     return with("priority", priority);
   }
 
-  /** It runs no sooner than this long after it is enqueued. */
+  /** It runs no sooner than this long after it is enqueued; at most 20 years. */
   public NewJob delay(Duration delay) {
     return with("delay_ms", Time.millis(delay));
   }
@@ -50,14 +54,21 @@ public final class NewJob {
     return with("due_ms", time.toEpochMilli());
   }
 
-  /** The jobs of a group start in order, by default one at a time. */
+  /**
+   * The jobs of a group start in order. By default they run one at a time, and a dead one halts the
+   * rest; see {@link Ordering}. The name must not be empty.
+   */
   public NewJob group(String group) {
-    return with("group", group);
+    return with("group", nonEmpty("group", group));
   }
 
-  /** While a job with this key is unfinished, no other is enqueued. */
+  /**
+   * While a job with this key is unfinished, no other is enqueued; see {@link
+   * JobQueue#putWithReceipt}. If a dead job keeps the key, the put fails with {@code
+   * KEY_OF_DEAD_JOB}, unless it has {@link #replace}. The key must not be empty.
+   */
   public NewJob key(String key) {
-    return with("key", key);
+    return with("key", nonEmpty("key", key));
   }
 
   /** How long the key still drops duplicates once the job is done. */
@@ -65,7 +76,10 @@ public final class NewJob {
     return with("key_kept_ms", Time.millis(time));
   }
 
-  /** Replaces the job that has its key. If that is running, it runs again. */
+  /**
+   * Replaces the job that has its key. If that is running, it runs again. Both must have the same
+   * group.
+   */
   public NewJob replace() {
     return with("replace", true);
   }
@@ -90,24 +104,52 @@ public final class NewJob {
 
   /** Adds it to a batch, which other jobs can await. Not with a key. */
   public NewJob batch(String name) {
-    return with("batch", name);
-  }
-
-  /** Holds it until these batches have no unfinished job. Enqueue it last, or in the same call. */
-  public NewJob after(String... batches) {
-    return with("after", List.of(batches));
+    return with("batch", nonEmpty("batch", name));
   }
 
   /**
-   * Dead jobs of the batches in {@link #after}, which it needs, count as finished. {@link
-   * Job#awaited} has their number.
+   * Holds it until these batches have no unfinished job. Enqueue it last, or in the same call. The
+   * put fails with {@code UNKNOWN_BATCH} for a batch that has no jobs, or finished over an hour
+   * ago; see {@link #allowEmpty}. If jobs of a batch are cancelled, this one is dead.
+   */
+  public NewJob after(String... batches) {
+    return with("after", Stream.of(batches).map(it -> nonEmpty("batch", it)).toList());
+  }
+
+  /**
+   * A batch in {@link #after}, which it needs, may have no jobs at all, and then counts as
+   * finished.
+   */
+  public NewJob allowEmpty() {
+    return with(ALLOW_EMPTY, true);
+  }
+
+  /**
+   * Dead and cancelled jobs of the batches in {@link #after}, which it needs, count as finished.
+   * {@link Job#awaited} has their number.
    */
   public NewJob evenIfFailed() {
     return with("even_if_failed", true);
   }
 
   Map<String, Object> encode(String defaultQueue) {
-    return Wire.with(fields, "queue", fields.getOrDefault("queue", defaultQueue));
+    var job = Wire.with(fields, "queue", fields.getOrDefault("queue", defaultQueue));
+    boolean allowsEmpty = job.remove(ALLOW_EMPTY) != null;
+    if (allowsEmpty && !job.containsKey("after")) {
+      throw new IllegalArgumentException("allowEmpty needs after");
+    } else if (!allowsEmpty && job.get("after") instanceof List<?> batches && !batches.isEmpty()) {
+      job.put("reject_unknown_batches", true);
+    }
+    return job;
+  }
+
+  /** The cluster would take an empty name for none. */
+  private static String nonEmpty(String option, String name) {
+    if (name.isEmpty()) {
+      throw new IllegalArgumentException(
+          "the %s is empty; for a job without one, do not call %1$s()".formatted(option));
+    }
+    return name;
   }
 
   private NewJob with(String field, Object value) {

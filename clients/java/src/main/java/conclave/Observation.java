@@ -68,6 +68,7 @@ public final class Observation implements AutoCloseable {
         awaited = arrival;
         limit = cluster == null ? transport.timeout : Time.FOREVER;
       }
+      Handling.checkWait();
       if (!Time.await(CompletableFuture.anyOf(awaited, ended), limit)) {
         throw transport.overdue(false);
       }

@@ -22,6 +22,10 @@ public final class Ordering {
    * A dead job blocks its group and keeps its key until it is redriven, replaced or cancelled. Not
    * with {@link #unordered}, a {@link #groupConcurrency} above 1, or a limit on how long jobs wait
    * or stay dead.
+   *
+   * <p>Until it is set, it is on unless the queue has one of those, {@link #fair} or a group rate.
+   * That default spares scheduled jobs, jobs that join or await a batch, and groups with their own
+   * concurrency.
    */
   public Ordering haltOnDead(boolean isOn) {
     return with("halt_on_dead", isOn);

@@ -87,7 +87,7 @@ public final class QueueOptions {
     return withPolicy("rate_max", checked(count));
   }
 
-  /** By default 1 s. */
+  /** By default 1 s, which a {@link #rate} without it also restores. */
   public QueueOptions ratePeriod(Duration time) {
     return withPolicy("rate_period_ms", Time.millis(time));
   }

@@ -1,12 +1,22 @@
 package conclave;
 
 import com.fasterxml.jackson.annotation.JsonIgnore;
+import com.fasterxml.jackson.annotation.JsonIgnoreProperties;
+import com.fasterxml.jackson.databind.JsonMappingException;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.SerializerProvider;
+import com.fasterxml.jackson.databind.introspect.AnnotatedClass;
+import com.fasterxml.jackson.databind.introspect.AnnotatedMethod;
+import com.fasterxml.jackson.databind.ser.std.BeanSerializerBase;
 import java.lang.reflect.Array;
 import java.lang.reflect.Field;
 import java.lang.reflect.Modifier;
+import java.math.BigDecimal;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
+import java.util.HashMap;
+import java.util.HashSet;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
@@ -16,30 +26,54 @@ import java.util.Set;
 import java.util.stream.IntStream;
 import java.util.stream.Stream;
 
-/** Compares a value with its decoded copy, also where {@code equals} compares identities. */
+/**
+ * Compares a value with its decoded copy. {@code equals} cannot decide that: for an array it
+ * compares identities, and for an entity only an ID, so it would accept a refund that arrives as a
+ * payment of 0 cents. So it counts only for classes whose fields are closed, or that have their own
+ * format.
+ */
 final class Sameness {
   private final Set<Object> visited = Collections.newSetFromMap(new IdentityHashMap<>());
 
-  private Sameness() {}
+  private final Map<Class<?>, List<Field>> travellingFields = new HashMap<>();
+  private final ObjectMapper mapper;
+  private final SerializerProvider serializers;
+  private final boolean keepsNumberClasses;
+
+  private Sameness(ObjectMapper mapper, boolean keepsNumberClasses) {
+    this.mapper = mapper;
+    this.keepsNumberClasses = keepsNumberClasses;
+    serializers = mapper.getSerializerProviderInstance();
+  }
 
   /** Describes the first difference. It does not show values, which may be secret. */
-  static Optional<String> difference(Object sent, Object copy) {
-    return new Sameness().compare("args", Object.class, sent, copy);
+  static Optional<String> ofArguments(ObjectMapper mapper, Object sent, Object copy) {
+    return new Sameness(mapper, true).compare("args", Object.class, sent, copy);
+  }
+
+  /** A result has no {@link Hints}, so a number without a declared class keeps only its value. */
+  static Optional<String> ofResult(ObjectMapper mapper, Object sent, Object copy) {
+    return new Sameness(mapper, false).compare("result", Object.class, sent, copy);
   }
 
   private Optional<String> compare(String path, Class<?> declared, Object sent, Object copy) {
-    if (Objects.deepEquals(sent, copy)) {
+    boolean isEqual = Objects.deepEquals(sent, copy);
+    if (sent == copy
+        || isEqual && !hasParts(sent)
+        || !keepsNumberClasses && isSameNumber(sent, copy)) {
       return Optional.empty();
     } else if (sent == null || copy == null || !isSameKind(declared, sent, copy)) {
       return Optional.of(path + " would arrive as " + typeOf(copy) + ", not " + typeOf(sent));
     }
     List<?> parts = partsOf(sent);
     if (parts != null) {
-      return compareAll(path, parts, partsOf(copy));
+      return compareAll(path, parts, isEqual ? partsInOrderOf(sent, copy) : partsOf(copy));
     }
-    List<Field> fields = fieldsOf(sent.getClass());
+    List<Field> fields = travellingFields.computeIfAbsent(sent.getClass(), this::fieldsOf);
     if (!fields.stream().allMatch(Field::trySetAccessible)) {
-      return isSameText(sent, copy) ? Optional.empty() : Optional.of(path + " would change");
+      return isEqual || isSameText(sent, copy)
+          ? Optional.empty()
+          : Optional.of(path + " would change");
     }
     return !visited.add(sent)
         ? Optional.empty()
@@ -67,6 +101,29 @@ final class Sameness {
     return differences.flatMap(Optional::stream).findFirst();
   }
 
+  /** Whether it is a container of objects, or is written property by property. */
+  private boolean hasParts(Object it) {
+    try {
+      return it instanceof Collection
+          || it instanceof Map
+          || it instanceof Optional
+          || it instanceof Object[]
+          || serializers.findValueSerializer(it.getClass()) instanceof BeanSerializerBase;
+    } catch (JsonMappingException e) {
+      return false;
+    }
+  }
+
+  private static boolean isSameNumber(Object sent, Object copy) {
+    try {
+      return sent instanceof Number
+          && copy instanceof Number
+          && new BigDecimal(sent.toString()).compareTo(new BigDecimal(copy.toString())) == 0;
+    } catch (NumberFormatException notFinite) {
+      return false;
+    }
+  }
+
   /** The classes of collections may differ, as long as the receiver can rely on the same kind. */
   private static boolean isSameKind(Class<?> declared, Object sent, Object copy) {
     if (sent instanceof Collection && copy instanceof Collection) {
@@ -89,14 +146,53 @@ final class Sameness {
     return null;
   }
 
+  /** For an equal copy. A hash table may have got another order. */
+  private static List<?> partsInOrderOf(Object sent, Object copy) {
+    if (sent instanceof Set<?> elements) {
+      return elements.stream().map(twinsIn((Set<?>) copy)::get).toList();
+    } else if (sent instanceof Map<?, ?> entries && copy instanceof Map<?, ?> copied) {
+      Map<Object, Object> keys = twinsIn(copied.keySet());
+      return entries.keySet().stream()
+          .flatMap(it -> Stream.of(keys.get(it), copied.get(it)))
+          .toList();
+    }
+    return partsOf(copy);
+  }
+
+  /** Finds each element by one that equals it. */
+  private static Map<Object, Object> twinsIn(Set<?> elements) {
+    var twins = new HashMap<Object, Object>();
+    elements.forEach(it -> twins.put(it, it));
+    return twins;
+  }
+
   /** Those that are meant to travel. */
-  private static List<Field> fieldsOf(Class<?> type) {
+  private List<Field> fieldsOf(Class<?> type) {
+    Set<String> ignored = ignoredIn(type);
     return Stream.<Class<?>>iterate(type, Objects::nonNull, Class::getSuperclass)
         .flatMap(it -> Stream.of(it.getDeclaredFields()))
         .filter(it -> !Modifier.isStatic(it.getModifiers()) && !it.isSynthetic())
-        .filter(it -> !it.isAnnotationPresent(JsonIgnore.class))
+        .filter(it -> !it.isAnnotationPresent(JsonIgnore.class) && !ignored.contains(it.getName()))
         .filter(it -> !Modifier.isTransient(it.getModifiers()) || !it.trySetAccessible())
         .toList();
+  }
+
+  /** The properties that an annotation of the class or of an accessor leaves out. */
+  private Set<String> ignoredIn(Class<?> type) {
+    AnnotatedClass annotated =
+        mapper.getSerializationConfig().introspectClassAnnotations(type).getClassInfo();
+    var ignored = new HashSet<String>();
+    JsonIgnoreProperties listed = annotated.getAnnotation(JsonIgnoreProperties.class);
+    if (listed != null) {
+      ignored.addAll(List.of(listed.value()));
+    }
+    for (AnnotatedMethod method : annotated.memberMethods()) {
+      String name = method.getName().replaceFirst("^(get|is|set)(?=\\p{Lu})", "");
+      if (method.hasAnnotation(JsonIgnore.class)) {
+        ignored.add(Character.toLowerCase(name.charAt(0)) + name.substring(1));
+      }
+    }
+    return ignored;
   }
 
   /** For a class of a closed module, such as the JDK's. Without any text, nothing tells. */

@@ -59,11 +59,8 @@ final class Session {
 
   static Session open(Transport transport, Timestamps timestamps, long ttl, String name)
       throws InterruptedException {
-    var secret = new byte[16];
-    new SecureRandom().nextBytes(secret);
     long sent = Uptime.SYSTEM.now();
-    JsonNode opened =
-        transport.call("session/open", Wire.object("ttl_ms", ttl, "name", name, "secret", secret));
+    JsonNode opened = sendOpen(transport, ttl, name);
     if (Uptime.SYSTEM.now() - sent > ttl / 3) {
       // A retry does not renew the session, so much of its TTL may be gone.
       sent = Uptime.SYSTEM.now();
@@ -76,6 +73,14 @@ final class Session {
         .whenComplete(
             (value, e) -> session.end(new Loss(Loss.Reason.ABANDONED, "no events: " + e)));
     return session;
+  }
+
+  /** The secret makes a retry return the same session. */
+  static JsonNode sendOpen(Transport transport, long ttl, String name) throws InterruptedException {
+    var secret = new byte[16];
+    new SecureRandom().nextBytes(secret);
+    return transport.call(
+        "session/open", Wire.object("ttl_ms", ttl, "name", name, "secret", secret));
   }
 
   /**

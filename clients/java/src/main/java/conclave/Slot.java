@@ -6,9 +6,7 @@ public final class Slot extends Leadership {
 
   Slot(Contest.Won won) {
     super(won);
-    index = Integer.parseInt(won.name().substring(won.name().lastIndexOf('/') + 1));
-    // A member's slots share an owner. As one party, their threads would seem to deadlock.
-    thread = null;
+    index = Integer.parseInt(name().substring(name().lastIndexOf('/') + 1));
   }
 
   /** At least 0, and less than the count. */

@@ -43,6 +43,7 @@ final class SlotCall {
     try {
       if (Time.uninterruptibly(() -> Time.acquire(turn, GRACE))) {
         Throwable failure;
+        Blocks.enter(slot);
         try {
           failure = slot.isSteppingDown() ? null : interruption.run(() -> work.serve(slot));
         } finally {

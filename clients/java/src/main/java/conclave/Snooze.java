@@ -9,15 +9,25 @@ public final class Snooze extends RuntimeException {
   /** The cluster's range for a group, in milliseconds. It also holds if only the job is snoozed. */
   private static final long GROUP_MIN = 1_000, GROUP_MAX = 24 * 3_600_000;
 
+  /** More is probably a Unix time. */
+  private static final Duration DELAY_MAX = Duration.ofDays(20 * 365 + 5);
+
   final long millis;
   final boolean isForGroup;
 
   /**
    * A negative delay, as until a time that has just passed, becomes a millisecond. A delay of zero
    * is not counted in {@link Job#snoozes}.
+   *
+   * @throws IllegalArgumentException if the delay exceeds 20 years
    */
   public Snooze(Duration delay) {
     this(millisOf(delay), false);
+    if (delay.compareTo(DELAY_MAX) > 0) {
+      throw new IllegalArgumentException(
+          "the snooze exceeds 20 years; for a point in time, write Duration.between(Instant.now(),"
+              + " time)");
+    }
   }
 
   private Snooze(long millis, boolean isForGroup) {

@@ -9,20 +9,21 @@ import java.lang.annotation.RetentionPolicy;
 import java.lang.annotation.Target;
 import java.time.Duration;
 import java.util.Objects;
-import java.util.Set;
+import java.util.Optional;
 import java.util.TreeMap;
-import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Predicate;
 
 /**
  * A function that runs as a job. Its arguments are the components of a record, and travel as JSON
  * like its result, so clients in other languages can enqueue and run it.
  *
  * <p>An argument may be missing only if it has {@code @JsonProperty(defaultValue = "JSON")}.
+ *
+ * <p>Arguments that a Java worker would not get exactly are rejected, and a result that would not
+ * arrive exactly is dropped, unless the task is {@link #lenient}.
  */
 public record Task<A extends Record, R>(
-    String name, String queue, Class<A> argumentsType, Class<R> resultType) {
-  /** The queues and names of the tasks that this program has warned about. */
-  private static final Set<String> WARNED = ConcurrentHashMap.newKeySet();
+    String name, String queue, Class<A> argumentsType, Class<R> resultType, boolean isLenient) {
 
   /** The name and the type of the arguments must not be null. */
   public Task {
@@ -30,9 +31,14 @@ public record Task<A extends Record, R>(
     Objects.requireNonNull(argumentsType, "argumentsType");
   }
 
+  /** A task that is not {@link #lenient}. */
+  public Task(String name, String queue, Class<A> argumentsType, Class<R> resultType) {
+    this(name, queue, argumentsType, resultType, false);
+  }
+
   /**
-   * For the record of a task's arguments. Only components are then sent, and no getters. Arguments
-   * that a Java worker would not get exactly are rejected instead of logged.
+   * For the record of a task's arguments. Only components are then sent, without the getters of
+   * nested records. They must arrive exactly, even if the task is {@link Task#lenient}.
    */
   @Documented
   @Retention(RetentionPolicy.RUNTIME)
@@ -47,27 +53,38 @@ public record Task<A extends Record, R>(
 
   /** A task with its code, for {@link Task#router}. */
   public static final class Route {
-    private final String name;
-    private final Body<TaskFormat.Call, Object> body;
 
-    private Route(String name, Body<TaskFormat.Call, Object> body) {
-      this.name = name;
+    private final Body<TaskFormat.Call, Object> body;
+    private final Task<?, ?> task;
+
+    private Route(Task<?, ?> task, Body<TaskFormat.Call, Object> body) {
+      this.task = task;
       this.body = body;
     }
   }
 
   /**
+   * A copy that sends arguments and results as whatever JSON Jackson writes for them, even if Java
+   * would read that as something else, or not at all. The other side may want just that JSON.
+   */
+  public Task<A, R> lenient() {
+    return new Task<>(name, queue, argumentsType, resultType, true);
+  }
+
+  /**
    * The job of one call, to add options or to schedule it. Its result is kept for an hour.
-   * Arguments that Java cannot decode or that would change, like a record in a component of type
-   * Object, are only logged, once per task, since the worker may want just that JSON. So are the
-   * getters of records.
    *
-   * @throws IllegalArgumentException if the arguments cannot be encoded, or are {@link Strict} and
-   *     would not arrive exactly
+   * @throws IllegalArgumentException if the arguments cannot be encoded, or would not arrive
+   *     exactly, like a record in a component of the type Object
    */
   public NewJob job(A arguments) {
     TaskFormat.Encoded call = TaskFormat.encode(name, arguments, argumentsType);
-    call.change().ifPresent(this::warnOnce);
+    boolean isMarked = argumentsType.isAnnotationPresent(Strict.class);
+    if (call.change().isPresent() && (isMarked || !isLenient)) {
+      throw new IllegalArgumentException(
+          "the arguments of %s would not arrive exactly: %s; declare their exact types, or use task.lenient()%s"
+              .formatted(name, call.change().get(), isMarked ? " without @Task.Strict" : ""));
+    }
     return NewJob.of(call.body()).queue(queue).keepResult(Duration.ofHours(1));
   }
 
@@ -77,23 +94,23 @@ public record Task<A extends Record, R>(
   }
 
   /**
-   * Waits for the result, like {@link JobQueue#result(long)}. One that does not fit the type throws
-   * a {@link ConclaveException} with the reason {@code INVALID_RESULT}. The job may be in any
-   * queue, so check a number that comes from outside with {@link JobQueue#job} first.
+   * Waits for the result, like {@link JobRef#result()}. One that does not fit the type throws a
+   * {@link ConclaveException} with the reason {@code INVALID_RESULT}. A job of another queue is
+   * {@code NOT_FOUND}, and so is one whose body begins with the name of another task.
    */
   public R result(Client client, long number) throws InterruptedException {
-    return decodeResult(number, client.queue(queue).result(number));
+    return awaitResult(client, number, Time.FOREVER);
   }
 
   /** Like the other {@code result}, but throws {@link WaitTimeoutException} after the wait. */
   public R result(Client client, long number, Duration wait) throws InterruptedException {
-    return decodeResult(number, client.queue(queue).result(number, wait));
+    return awaitResult(client, number, Time.millis(wait));
   }
 
   /** Pairs the task with its code. */
   public Route handle(Body<A, R> body) {
     Objects.requireNonNull(body, "body");
-    return new Route(name, (call, job) -> body.run(TaskFormat.decode(call, argumentsType), job));
+    return new Route(this, (call, job) -> body.run(TaskFormat.decode(call, argumentsType), job));
   }
 
   /**
@@ -104,8 +121,8 @@ public record Task<A extends Record, R>(
   public static Worker.Handler router(Route... routes) {
     var byName = new TreeMap<String, Route>();
     for (Route route : routes) {
-      if (byName.put(route.name, route) != null) {
-        throw new IllegalArgumentException("two tasks are named " + route.name);
+      if (byName.put(route.task.name, route) != null) {
+        throw new IllegalArgumentException("two tasks are named " + route.task.name);
       }
     }
     return job -> {
@@ -114,27 +131,33 @@ public record Task<A extends Record, R>(
         throw new UnknownName(
             "unknown task " + call.task() + "; registered: " + String.join(", ", byName.keySet()));
       }
-      setResult(job, byName.get(call.task()).body.run(call, job));
+      Route route = byName.get(call.task());
+      route.task.setResult(job, route.body.run(call, job));
     };
   }
 
-  private void warnOnce(String change) {
-    if (WARNED.add(queue + "/" + name)) {
-      Log.warn("the arguments of " + name + " are not exact (see @Task.Strict): " + change);
-    }
-  }
-
-  /** The task has run, so a result that cannot be encoded must not make it run again. */
-  private static void setResult(Job job, Object result) {
+  /** The task has run, so a result that cannot be sent must not make it run again. */
+  private void setResult(Job job, Object result) {
+    String problem;
     try {
-      job.setResult(TaskFormat.RESULT_WRITER.writeValueAsBytes(result));
+      byte[] json = TaskFormat.RESULT_WRITER.writeValueAsBytes(result);
+      Optional<String> change =
+          isLenient ? Optional.empty() : TaskFormat.changeOfResult(result, json, resultType);
+      if (change.isEmpty()) {
+        job.setResult(json);
+        return;
+      }
+      problem = change.get() + "; declare its exact type, or use task.lenient()";
     } catch (JsonProcessingException e) {
-      Log.warn("the result of " + job + " is dropped: " + e.getMessage());
-      job.dropResult();
+      problem = e.getMessage();
     }
+    Log.warn("the result of " + job + " is dropped: " + problem);
+    job.dropResult();
   }
 
-  private R decodeResult(long number, byte[] result) {
+  private R awaitResult(Client client, long number, long wait) throws InterruptedException {
+    Predicate<byte[]> isOwn = start -> TaskFormat.nameIn(start).orElse(name).equals(name);
+    byte[] result = client.queue(queue).job(number).awaitEnd(wait, isOwn).result();
     if (result.length == 0) {
       throw new JobFailedException(
           "RESULT_DROPPED", "job " + number + " is done, but has no result");

@@ -5,6 +5,7 @@ import com.fasterxml.jackson.annotation.JsonIgnore;
 import com.fasterxml.jackson.annotation.JsonInclude;
 import com.fasterxml.jackson.core.JsonParser;
 import com.fasterxml.jackson.core.JsonProcessingException;
+import com.fasterxml.jackson.core.JsonToken;
 import com.fasterxml.jackson.databind.BeanDescription;
 import com.fasterxml.jackson.databind.DeserializationFeature;
 import com.fasterxml.jackson.databind.JavaType;
@@ -70,17 +71,40 @@ final class TaskFormat {
   /** See {@link Task#job}. Null stands for no arguments. */
   static Encoded encode(String task, Object arguments, Class<?> type) {
     var call = Wire.object("task", task, "args", arguments);
-    String rejection = "cannot encode the arguments of " + task + ": ";
     try {
       Encoded components = encodeComponents(call, type);
-      if (!type.isAnnotationPresent(Task.Strict.class)) {
-        return withGetters(call, components, type);
-      } else if (components.change.isPresent()) {
-        throw new IllegalArgumentException(rejection + components.change.get());
-      }
-      return components;
+      return type.isAnnotationPresent(Task.Strict.class)
+          ? components
+          : withGetters(call, components, type);
     } catch (JsonProcessingException e) {
-      throw new IllegalArgumentException(rejection + e.getOriginalMessage(), e);
+      throw new IllegalArgumentException(
+          "cannot encode the arguments of " + task + ": " + e.getOriginalMessage(), e);
+    }
+  }
+
+  /** How a result would differ for a caller in Java. Without a type, there is no such caller. */
+  static Optional<String> changeOfResult(Object result, byte[] json, Class<?> type) {
+    try {
+      return type == null || result == null
+          ? Optional.empty()
+          : Sameness.ofResult(ARGUMENTS, result, RESULT_READER.forType(type).readValue(json));
+    } catch (IOException | RuntimeException e) {
+      return Optional.of("a Java caller could not decode it: " + e.getMessage());
+    }
+  }
+
+  /** The task that the start of a body names, if it does. */
+  static Optional<String> nameIn(byte[] start) {
+    try (JsonParser json = ARGUMENTS.createParser(start)) {
+      json.nextToken();
+      for (String field; (field = json.nextFieldName()) != null; json.skipChildren()) {
+        if (json.nextToken() == JsonToken.VALUE_STRING && field.equals("task")) {
+          return Optional.of(json.getText());
+        }
+      }
+      return Optional.empty();
+    } catch (IOException cutShort) {
+      return Optional.empty();
     }
   }
 
@@ -92,12 +116,12 @@ final class TaskFormat {
     try {
       Object copy = decode(parse(plain), type);
       Optional<String> change =
-          arguments == null ? Optional.empty() : Sameness.difference(arguments, copy);
+          arguments == null ? Optional.empty() : Sameness.ofArguments(ARGUMENTS, arguments, copy);
       var hints = change.isEmpty() ? Map.of() : Hints.between(tokens(arguments), tokens(copy));
       if (!hints.isEmpty()) {
         byte[] hinted = ARGUMENTS.writeValueAsBytes(Wire.with(call, HINTS, hints));
         if (hinted.length <= BODY_BYTES_MAX) {
-          change = Sameness.difference(arguments, decode(parse(hinted), type));
+          change = Sameness.ofArguments(ARGUMENTS, arguments, decode(parse(hinted), type));
           call.put(HINTS, hints);
           return new Encoded(hinted, change);
         }
@@ -123,12 +147,14 @@ final class TaskFormat {
       byte[] body =
           ARGUMENTS.writeValueAsBytes(
               Wire.with(call, "args", Getters.fillArguments(stored, shown)));
-      if (components.change.isEmpty()) {
-        decode(parse(body), type);
+      if (body.length > BODY_BYTES_MAX) {
+        return components;
       }
+      // A getter may have filled in a component that is null.
       return new Encoded(
-          body.length <= BODY_BYTES_MAX ? body : components.body,
-          components.change.or(() -> Optional.of(Getters.WARNING)));
+          body,
+          components.change.or(
+              () -> Sameness.ofArguments(ARGUMENTS, call.get("args"), decode(parse(body), type))));
     } catch (IOException | RuntimeException e) {
       return components;
     }

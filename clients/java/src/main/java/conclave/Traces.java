@@ -21,14 +21,14 @@ final class Traces {
     this.tracing = tracing;
   }
 
-  List<Long> put(List<Map<String, Object>> jobs, TraceContext.Sender<List<Long>> sender)
+  List<Receipt> put(List<Map<String, Object>> jobs, TraceContext.Sender<List<Receipt>> sender)
       throws InterruptedException {
     Tracing.Span span = call(tracing, it -> it.send(jobs.stream().map(Traces::outgoing).toList()));
     try {
       TraceContext inherited = Objects.requireNonNullElse(INHERITED.get(), TraceContext.NONE);
-      List<Long> numbers = contextOf(span, inherited).send(jobs, sender);
-      end(span, List.copyOf(numbers), null);
-      return numbers;
+      List<Receipt> receipts = contextOf(span, inherited).send(jobs, sender);
+      end(span, Receipt.numbersOf(receipts), null);
+      return receipts;
     } catch (InterruptedException | RuntimeException | Error e) {
       end(span, List.of(), e);
       throw e;
@@ -43,7 +43,7 @@ final class Traces {
             () -> {
               job.trace = contextOf(span, TraceContext.of(job.headers(), TraceContext.NONE));
               INHERITED.set(job.trace);
-              handler.handle(job);
+              Handling.run(handler, job);
             });
     INHERITED.remove();
     if (job.isCancelled()) {

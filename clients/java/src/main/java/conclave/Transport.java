@@ -208,6 +208,7 @@ final class Transport {
   /** A wait of unknown length. After each period, it continues only if the cluster responds. */
   JsonNode callWhileReachable(String method, Map<String, Object> body, long period)
       throws InterruptedException {
+    Handling.checkWait();
     while (true) {
       try {
         return Time.within(period, () -> call(method, () -> body, Kind.WAITING, closed));
@@ -267,6 +268,7 @@ final class Transport {
       CompletableFuture<?> end,
       Consumer<String> lines)
       throws InterruptedException {
+    Blocks.checkCall(this, method);
     try {
       JsonNode response = exchange(to, "/v1/" + method, Wire.encode(body), limit, end, lines);
       failure = null;

@@ -45,6 +45,9 @@ final class Waits {
 
   /** The cluster serves the calls with equal keys in order, so only the first few need a slot. */
   <T> Optional<T> run(Object key, long wait, Call<T> call) throws InterruptedException {
+    if (wait > 0) {
+      Handling.checkWait();
+    }
     long end = Time.now() + wait;
     Line line = enter(key);
     try {

@@ -131,13 +131,16 @@ final class Wire {
   static ConclaveException tooOld(String detail) {
     return new ConclaveException(
         "UPGRADE_UNFINISHED",
-        "this client needs Conclave 0.1.7 or later; upgrade the servers (" + detail + ")");
+        "the cluster is too old for this call; upgrade all servers to Conclave 0.2.0 or later ("
+            + detail
+            + ")");
   }
 
   private static ConclaveException serverError(int code, String reason, String message) {
     if (reason.startsWith("SESSION_")) {
       return new SessionLostException(reason, message);
     } else if (reason.equals("UNKNOWN_METHOD")
+        || reason.equals("UPGRADE_UNFINISHED")
         || reason.equals("INVALID_ARGUMENT") && message.contains("unrecognized field")) {
       return tooOld(message);
     }

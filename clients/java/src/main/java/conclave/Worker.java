@@ -75,6 +75,7 @@ public final class Worker {
    * @throws ConclaveException if the cluster rejects it for good, or the client is closed
    */
   public void run() throws InterruptedException {
+    Blocks.checkWrite(client.transport);
     if (hasRun.getAndSet(true)) {
       throw new IllegalStateException("the worker has run before");
     }
@@ -283,9 +284,7 @@ public final class Worker {
   }
 
   private void report(Job job, Throwable failure) throws InterruptedException {
-    if (job.lost.isDone()) {
-      Log.warn(job + " was cancelled, or its claim was lost");
-    } else if (job.isCancelled()) {
+    if (job.isCancelled()) {
       // Handlers commonly catch an interrupt and return, so a return does not mean success here.
       giveBack(job);
     } else if (failure != null && !(failure instanceof Snooze)) {
@@ -305,14 +304,23 @@ public final class Worker {
     }
   }
 
-  /** As a cleanup, so that the session is not closed under it. */
+  /**
+   * Also for a claim that has ended, since the cluster keeps its place until then. It counts as a
+   * cleanup, so that the session is not closed under it.
+   */
   private static void giveBack(Job job) throws InterruptedException {
+    boolean isLost = job.lost.isDone() || job.session.loss() != null;
     var done = new CompletableFuture<Void>();
     job.session.track(done);
     try {
-      Job.release(List.of(job));
+      if (job.session.loss() == null) {
+        Job.release(List.of(job));
+      }
     } finally {
       done.complete(null);
+    }
+    if (isLost) {
+      Log.warn(job + " was cancelled, or its claim was lost");
     }
   }
 

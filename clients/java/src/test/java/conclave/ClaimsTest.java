@@ -81,7 +81,7 @@ class ClaimsTest {
         Client client = relay.settings().ttl(LONG).connect()) {
       JobQueue queue = other.queue("overtaken");
       long number = queue.put("");
-      Grant first = client.lock("first"), second = client.lock("second");
+      Grant first = client.lock("first").detach(), second = client.lock("second").detach();
       // This event shows that the stream is open.
       forceRelease(other, first.name());
       first.onLoss().get();

@@ -12,6 +12,7 @@ import java.util.Map;
 import java.util.Optional;
 import java.util.Set;
 import java.util.TreeSet;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Semaphore;
@@ -22,6 +23,8 @@ import java.util.concurrent.atomic.AtomicBoolean;
  * has no counters, so those use its session directly.
  */
 final class Driver {
+  private record Untyped(Object value) {}
+
   private final Client client;
   private final Map<String, Grant> grants = new ConcurrentHashMap<>();
   private final Map<String, Thread> commands = new ConcurrentHashMap<>();
@@ -61,8 +64,11 @@ final class Driver {
     } catch (InterruptedException e) {
       return "error ABORTED";
     } catch (ConclaveException e) {
-      boolean hasText = Set.of("try", "fill").contains(words[0]);
+      boolean hasText = Set.of("try", "fill").contains(words[0]) || e.is("RESULT_DROPPED");
       return "error " + reasonOf(e) + (hasText ? " " + e.getMessage().replaceAll("\\s+", " ") : "");
+    } catch (IllegalArgumentException e) {
+      e.printStackTrace();
+      return "error INVALID_ARGUMENT";
     } catch (ExecutionException | RuntimeException e) {
       e.printStackTrace();
       return "error UNKNOWN";
@@ -89,7 +95,10 @@ final class Driver {
                   .get(0);
       case "try" -> Client.within(millis(words[2]), () -> tryLock(name));
       case "result" ->
-          new String(client.queue("any").result(Long.parseLong(name), millis(words[2])), UTF_8);
+          new String(client.queue(name).result(Long.parseLong(words[2]), millis(words[3])), UTF_8);
+      case "cancel-job" -> client.queue(name).cancel(Long.parseLong(words[2]));
+      case "put-with" -> putWith(words);
+      case "within" -> writeAfterLoss(name, client.queue(words[2]));
       case "transfer" -> client.election(name).transfer(words[2], millis(words[3])).term();
       case "move" -> slots(words).transfer(Integer.parseInt(words[3]), words[4]).term();
       case "hold" -> {
@@ -97,9 +106,11 @@ final class Driver {
           yield grant.token();
         }
       }
-      case "cancel" -> client.queue(name).cancelMatching(new JobFilter().body(words[2])) + " 0";
+      case "cancel" ->
+          client.queue(name).cancelMatching(new JobFilter().bodyContains(words[2])) + " 0";
       case "redrive" -> {
-        Redriven redriven = client.queue(name).redriveMatching(new JobFilter().body(words[2]));
+        Redriven redriven =
+            client.queue(name).redriveMatching(new JobFilter().bodyContains(words[2]));
         yield redriven.count() + " " + redriven.skipped().size();
       }
       case "timestamps" -> timestamps(Integer.parseInt(name), Integer.parseInt(words[2]));
@@ -116,6 +127,56 @@ final class Driver {
         yield "";
       }
     };
+  }
+
+  private String putWith(String[] words) throws InterruptedException {
+    NewJob job = NewJob.of(words[2]);
+    for (String option : Arrays.copyOfRange(words, 3, words.length)) {
+      String[] parts = option.split("=", 2);
+      job =
+          switch (parts[0]) {
+            case "key" -> job.key(parts[1]);
+            case "group" -> job.group(parts[1]);
+            case "batch" -> job.batch(parts[1]);
+            case "after" -> job.after(parts[1]);
+            case "allow_empty" -> job.allowEmpty();
+            case "replace" -> job.replace();
+            default -> throw new IllegalStateException("unknown option " + option);
+          };
+    }
+    Receipt receipt = client.queue(words[1]).putWithReceipt(job);
+    return receipt.number() + (receipt.isDuplicate() ? " duplicate" : " new");
+  }
+
+  private String writeAfterLoss(String name, JobQueue queue)
+      throws InterruptedException, ExecutionException {
+    String outcome = "applied";
+    try (Grant grant = client.lock(name)) {
+      countDespiteInterrupts(name + "-entered");
+      grant.onLoss().get();
+      Thread.sleep(500);
+      try {
+        queue.put("stale");
+      } catch (LockLostException e) {
+        outcome = "refused";
+      }
+      Client.despiteLoss(() -> queue.put("recorded"));
+    } catch (LockLostException e) {
+      System.err.println("left the block: " + e);
+    }
+    return outcome;
+  }
+
+  private static void drain(JobQueue queue, boolean isAllowed) throws InterruptedException {
+    try {
+      if (isAllowed) {
+        Testing.drain(queue, job -> {}, Testing.Option.ALLOW_REAL_CLUSTER);
+      } else {
+        Testing.drain(queue, job -> {});
+      }
+    } catch (IllegalStateException e) {
+      throw new ConclaveException("REFUSED", e.getMessage());
+    }
   }
 
   private String timestamps(int callers, int calls)
@@ -149,6 +210,13 @@ final class Driver {
       throws InterruptedException, ExecutionException {
     switch (words[0]) {
       case "release" -> grants.remove(name).close();
+      case "wait" -> client.queue(name).job(Long.parseLong(words[2])).await(millis(words[3]));
+      case "schedule" -> client.queue(name).schedule(words[2], Duration.ofHours(1), NewJob.of(""));
+      case "unschedule" -> client.queue(name).unschedule(words[2]);
+      case "drain-test" -> drain(client.queue(name), words.length > 2);
+      case "damaged" ->
+          new Task<>("damaged", name, Untyped.class, Void.class)
+              .enqueue(client, new Untyped(Set.of(1)));
       case "check-pin" -> pins.get(Long.parseLong(words[2])).check();
       case "unpin" -> pins.remove(Long.parseLong(name)).close();
       case "hold-at" ->
@@ -185,7 +253,7 @@ final class Driver {
           outer.check();
         }
       }
-      default -> throw new IllegalArgumentException("unknown command " + words[0]);
+      default -> throw new IllegalStateException("unknown command " + words[0]);
     }
   }
 
@@ -256,6 +324,22 @@ final class Driver {
           count(job.queue() + "-ended");
         }
       }
+      case "linger" -> {
+        countDespiteInterrupts(job.queue() + "-started");
+        try {
+          Thread.sleep(Long.MAX_VALUE);
+        } catch (InterruptedException e) {
+          Time.outwait(
+              Background.completeAfter(Long.parseLong(words[1]), new CompletableFuture<>()));
+          count(job.queue() + "-ended");
+        }
+      }
+      case "lock" -> {
+        try (Grant grant = client.lock(words[1])) {
+          add(job.queue() + "-locked");
+          grant.check();
+        }
+      }
       case "wrap" -> throw new IllegalStateException("outer", new IOException("inner"));
       case "garble" -> throw new Checks.Garbled();
       case "crash" -> throw new StackOverflowError();
@@ -280,7 +364,7 @@ final class Driver {
   private void count(String name) throws InterruptedException {
     while (true) {
       try {
-        add(name);
+        Client.despiteLoss(() -> add(name));
         return;
       } catch (SessionLostException | UnavailableException e) {
         System.err.println("counting again: " + e);

@@ -86,7 +86,7 @@ class JobStatusTest {
     assertEquals(READY, billing.job(waiting).status().orElseThrow().status());
     // The calls for a bare number reach every queue.
     docs.result(done);
-    assertTrue(docs.tryCancel(waiting));
+    assertTrue(docs.cancel(waiting));
   }
 
   @Test
@@ -152,8 +152,8 @@ class JobStatusTest {
     assertEquals(List.of(large, small), numbers(queue, FINISHED, 10));
     assertEquals(List.of(large), numbers(queue, FINISHED, 1));
     assertEquals(List.of(large), numbers(queue, FINISHED.group("ann"), 10));
-    assertEquals(List.of(small), numbers(queue, FINISHED.body("SMALL"), 10));
-    assertEquals(List.of(), numbers(queue, FINISHED.body("end"), 10));
+    assertEquals(List.of(small), numbers(queue, FINISHED.bodyContains("SMALL"), 10));
+    assertEquals(List.of(), numbers(queue, FINISHED.bodyContains("end"), 10));
     assertEquals(List.of(waiting), numbers(queue, new JobFilter(), 10));
     FoundJob found = queue.find(FINISHED.key("large"), 10).get(0);
     assertEquals(
@@ -170,7 +170,7 @@ class JobStatusTest {
     JobQueue queue = client.queue("many");
     var all = new ArrayList<>(queue.putAll(Collections.nCopies(1000, kept("job"))));
     all.addAll(queue.putAll(Collections.nCopies(100, kept("job"))));
-    queue.cancelMatching(new JobFilter().body("job"));
+    queue.cancelMatching(new JobFilter().bodyContains("job"));
     assertEquals(all, numbers(queue, FINISHED, 5000).stream().sorted().toList());
     assertEquals(1050, queue.find(FINISHED, 1050).size());
   }

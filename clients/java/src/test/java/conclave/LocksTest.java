@@ -135,9 +135,10 @@ class LocksTest {
     client.queue("fenced").putAll(jobs, grant.guard());
     forceRelease(client, "forced");
     assertEquals(new Loss(Loss.Reason.FORCED, "stuck"), grant.onLoss().get());
+    grant.detach();
     assertThrows(LockLostException.class, () -> client.queue("fenced").putAll(jobs, grant.guard()));
-    Grant next = client.lock("forced");
     assertThrows(LockLostException.class, grant::close);
+    Grant next = client.lock("forced");
     client.queue("fenced").putAll(jobs, next.guard());
   }
 
@@ -157,7 +158,8 @@ class LocksTest {
 
   @Test
   void closingALostGrantEndsItsLockDelay(Client client) throws Exception {
-    Grant grant = client.lock(LockSpec.exclusive("delayed").lockDelay(Duration.ofMinutes(1)));
+    Grant grant =
+        client.lock(LockSpec.exclusive("delayed").lockDelay(Duration.ofMinutes(1))).detach();
     forceRelease(client, "delayed");
     assertTrue(client.tryLock("delayed", Duration.ZERO).isEmpty());
     // The release succeeds during the delay, so only the event can report this loss.

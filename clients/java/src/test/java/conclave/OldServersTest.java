@@ -54,6 +54,15 @@ class OldServersTest {
   }
 
   @Test
+  void aWaiterAndAnUnscheduleNeedTheirFields() throws Exception {
+    relay.edit(request -> request.replace("reject_unknown", "______________"));
+    assertTooOld(() -> queue.put(NewJob.of("").after("batch")));
+    queue.put(NewJob.of("").after("batch").allowEmpty());
+    relay.edit(request -> request.replace("\"queue\"", "\"_____\""));
+    assertTooOld(() -> queue.unschedule("nightly"));
+  }
+
+  @Test
   void workersAndLoopsEnd() {
     relay.edit(request -> request.replace("\"queues\"", "\"______\""));
     assertTooOld(queue.worker(1, job -> {})::run);
@@ -84,7 +93,7 @@ class OldServersTest {
     var error = assertThrows(ConclaveException.class, call);
     assertEquals("UPGRADE_UNFINISHED", error.reason());
     assertTrue(
-        error.getMessage().contains("0.1.7 or later; upgrade the servers"), error::getMessage);
+        error.getMessage().contains("upgrade all servers to Conclave 0.2.0"), error::getMessage);
     assertFalse(error.mayHaveApplied());
   }
 }

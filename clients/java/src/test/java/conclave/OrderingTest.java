@@ -43,7 +43,11 @@ class OrderingTest {
     long last = queue.put(NewJob.of("Last").batch("b").headers(headers).delay(LONG));
     for (JobFilter filter :
         List.of(
-            ALL.body("jürgen"), ALL.error("BROKEN"), ALL.dead(), ALL.group("g"), ALL.key("k"))) {
+            ALL.bodyContains("jürgen"),
+            ALL.errorContains("BROKEN"),
+            ALL.dead(),
+            ALL.group("g"),
+            ALL.key("k"))) {
       assertEquals(List.of(first), numbers(queue, filter));
     }
     assertEquals(List.of(first, last), numbers(queue, ALL.header("run", "7")));
@@ -68,13 +72,13 @@ class OrderingTest {
     bury(queue, 1);
     queue.put("");
     List<Function<String, JobFilter>> conditions =
-        List.of(ALL::body, ALL::error, ALL::group, ALL::batch, ALL::key, it -> ALL.header(it, ""));
+        List.of(ALL::bodyContains, ALL::errorContains, ALL::group, ALL::batch, ALL::key, it -> ALL.header(it, ""));
     for (var condition : conditions) {
       assertThrows(IllegalArgumentException.class, () -> condition.apply(""));
       assertThrows(IllegalArgumentException.class, () -> condition.apply(null));
     }
     assertThrows(NullPointerException.class, () -> ALL.header("run", null));
-    assertThrows(IllegalArgumentException.class, () -> ALL.body("a").body("b"));
+    assertThrows(IllegalArgumentException.class, () -> ALL.bodyContains("a").bodyContains("b"));
     assertThrows(IllegalArgumentException.class, () -> ALL.header("a", "1").header("a", "2"));
     assertThrows(IllegalArgumentException.class, () -> queue.cancelMatching(ALL));
     assertThrows(IllegalArgumentException.class, () -> queue.redriveMatching(ALL));
@@ -97,7 +101,7 @@ class OrderingTest {
     var started = new LinkedBlockingQueue<String>();
     var working = run(queue.worker(1, job -> started.add(job.text()))::run);
     eventually(() -> stats(client, "steps").path("waiting").asInt() == 1);
-    assertEquals(2004, queue.cancelMatching(ALL.body("match")));
+    assertEquals(2004, queue.cancelMatching(ALL.bodyContains("match")));
     queue.put("other");
     assertEquals("other", started.take());
     working.assertInterruptible();
@@ -111,11 +115,11 @@ class OrderingTest {
     var working = run(queue.worker(1, job -> job.setResult("sent".getBytes(UTF_8)))::run);
     queue.result(done);
     working.assertInterruptible();
-    assertFalse(queue.tryCancel(done));
+    assertFalse(queue.cancel(done));
     assertEquals(0, queue.cancelMatching(ALL.key("k")));
     assertEquals(done, queue.put(keyed));
     assertEquals("sent", new String(queue.result(done), UTF_8));
-    assertTrue(queue.tryCancel(queue.put(kept("").delay(LONG))));
+    assertTrue(queue.cancel(queue.put(kept("").delay(LONG))));
     assertEquals(List.of(FoundJob.Status.DONE), statuses(queue));
   }
 
@@ -128,7 +132,8 @@ class OrderingTest {
     queue.putAll(List.of(mail, NewJob.of("other")));
     bury(queue, 1003);
     queue.put(mail.key("k").delay(LONG));
-    assertEquals(new Redriven(1001, List.of(keyed)), queue.redriveMatching(ALL.body("mail")));
+    assertEquals(
+        new Redriven(1001, List.of(keyed)), queue.redriveMatching(ALL.bodyContains("mail")));
     assertEquals(2, stats(client, "redrive").path("dead").asInt());
     assertEquals(1, stats(client, "redrive").path("delayed").asInt());
   }
@@ -161,7 +166,7 @@ class OrderingTest {
     bury(parts, 2);
     List<Long> rest = parts.putAll(nCopies(4, part));
     whole.put(NewJob.of("strict").after("book"));
-    whole.put(NewJob.of("lenient").after("book", "unknown").evenIfFailed());
+    whole.put(NewJob.of("lenient").after("book", "unknown").allowEmpty().evenIfFailed());
     parts.cancel(rest.get(0));
     var jobs = new LinkedBlockingQueue<Job>();
     var workers =
@@ -202,7 +207,7 @@ class OrderingTest {
                     cluster.environment().get("CONCLAVE_ENDPOINTS"))
                 .timeout(LONG)
                 .connect()) {
-      assertEquals(1, client.queue("skipping").cancelMatching(ALL.body("match")));
+      assertEquals(1, client.queue("skipping").cancelMatching(ALL.bodyContains("match")));
     }
   }
 

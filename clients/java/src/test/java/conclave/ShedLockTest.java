@@ -4,6 +4,7 @@ import static conclave.Checks.*;
 import static conclave.Relay.Fault.LOSE_RESPONSE;
 import static java.time.Duration.ZERO;
 import static org.junit.jupiter.api.Assertions.*;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 
 import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
@@ -104,7 +105,9 @@ class ShedLockTest {
   @Test
   void aRemovedLockCanBeTakenAgain(Client client) throws Exception {
     SimpleLock removed = lock(client, "removed").orElseThrow();
-    forceRelease(client, "removed");
+    client.transport.call(
+        "lock/force_release",
+        Wire.object("name", "removed", "reason", "stuck", "skip_delay", true));
     assertTrue(lock(client, "removed").isPresent());
     removed.unlock();
     assertTrue(lock(client, "removed").isEmpty());
@@ -113,23 +116,66 @@ class ShedLockTest {
   /** 1254 and 898: a task never runs again after an outage during a run. */
   @Test
   void anOutageFailsNewLocksUntilItEnds(TestCluster cluster) throws Exception {
-    var methods = List.of("session/open", "session/renew", "lock/acquire", "lock/release");
+    var methods = List.of("session/open", "session/renew", "lock/acquire", "session/close");
     Duration brief = Duration.ofSeconds(3);
     try (var relay = new Relay(cluster);
         Client client = relay.settings().ttl(brief).timeout(brief).connect()) {
       SimpleLock running = lock(client, "outage").orElseThrow();
       SimpleLock extended = lock(client, "extended").orElseThrow();
-      Session session = client.session();
+
       methods.forEach(it -> relay.inject(Relay.Fault.HANG, it));
       var unlock = run(running::unlock);
       assertThrows(LockException.class, () -> lock(client, "another"));
       unlock.get();
-      session.ended.get();
+
       assertTrue(extended.extend(LONG, ZERO).isEmpty());
       methods.forEach(relay::heal);
       relay.disconnect();
       eventually(() -> lock(client, "outage").isPresent());
     }
+  }
+
+  @Test
+  void aLostLockStaysBlockedUntilItsHolderUnlocks(TestCluster cluster, Client other)
+      throws Exception {
+    try (var relay = new Relay(cluster)) {
+      Client client = relay.settings().ttl(Duration.ofSeconds(3)).connect();
+      SimpleLock running = lock(client, "cut-off").orElseThrow();
+      var quick = new ConclaveLockProvider(client, "").withQuickRecovery();
+      SimpleLock lost =
+          quick.lock(new LockConfiguration(Instant.now(), "quick", LONG, ZERO)).orElseThrow();
+      relay.inject(Relay.Fault.HANG, "session/renew");
+      eventually(() -> lock(other, "quick").isPresent());
+      assertThrows(LockLostException.class, () -> client.queue("stale").put(""));
+      lost.unlock();
+      client.queue("stale").put("");
+      client.close();
+      assertTrue(lock(other, "cut-off").isEmpty());
+      running.unlock();
+      eventually(() -> lock(other, "cut-off").isPresent());
+    }
+  }
+
+  @Test
+  void theClusterEndsALeaseThatNobodyReleases(Client client) throws Exception {
+    Duration brief = Duration.ofSeconds(3);
+    Lease extended = Lease.tryAcquire(client, "outlasting", brief, ZERO).orElseThrow();
+    assertTrue(extended.extend(LONG));
+    Lease dead = Lease.tryAcquire(client, "dead", brief.multipliedBy(2), ZERO).orElseThrow();
+    contenders(client, "dead", 0);
+    assertFalse(dead.extend(LONG));
+    assertTrue(lock(client, "outlasting").isEmpty());
+    extended.release(LONG);
+    assertTrue(lock(client, "outlasting").isPresent());
+  }
+
+  @Test
+  void aForcedOutRunKeepsItsSuccessorWaiting(Client client) throws Exception {
+    SimpleLock forced = lock(client, "forced").orElseThrow();
+    forceRelease(client, "forced");
+    assertTrue(lock(client, "forced").isEmpty());
+    forced.unlock();
+    assertTrue(lock(client, "forced").isPresent());
   }
 
   /** 65: a failure in the middle of locking leaves a lock that nobody holds. */

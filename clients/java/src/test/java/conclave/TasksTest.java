@@ -22,6 +22,8 @@ import java.time.OffsetDateTime;
 import java.time.ZoneId;
 import java.time.ZonedDateTime;
 import java.util.Collections;
+import java.util.HashMap;
+import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -29,7 +31,6 @@ import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.atomic.AtomicReference;
-import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
@@ -205,7 +206,7 @@ class TasksTest {
   @Test
   void workersInOtherLanguagesGetPlainJson() {
     var at = ZonedDateTime.of(2030, 1, 2, 3, 4, 5, 0, ZoneId.of("Asia/Tokyo"));
-    var foreign = new Task<>("foreign", "tasks", Event.class, Void.class);
+    var foreign = new Task<>("foreign", "tasks", Event.class, Void.class).lenient();
     Map.<Object, String>of(
             2L,
             "2",
@@ -228,31 +229,121 @@ class TasksTest {
   }
 
   @Test
-  void argumentsThatWouldChangeAreLoggedOnceWhoeverHandlesThem(Client client) throws Exception {
-    var logged = new CopyOnWriteArrayList<String>();
-    Logger logger = Logger.getLogger("conclave");
-    logger.setFilter(it -> logged.add(it.getMessage()));
-    try {
-      for (Object value : List.of(new Address("Rome"), List.of(UUID.randomUUID()), Set.of(1))) {
-        var task = new Task<>("changing " + value, "tasks", Anything.class, Void.class);
-        task.job(new Anything(value));
-        task.handle((anything, job) -> null);
-        task.job(new Anything(value));
-      }
-    } finally {
-      logger.setFilter(null);
+  void argumentsThatWouldChangeAreRejectedUnlessTheTaskIsLenient(Client client) throws Exception {
+    for (Record sent :
+        List.of(
+            new Anything(new Address("Rome")),
+            new Anything(List.of(UUID.randomUUID())),
+            new Anything(Set.of(1)),
+            new Anything(Map.of(7, 100)),
+            new Settle(Set.of(new Payment("a", 1999))),
+            new Settle(Set.of(new Refund("a"))),
+            new Charge(new Money(5)),
+            new Tagged(null))) {
+      var error = assertThrows(IllegalArgumentException.class, () -> taskOf(sent).job(sent));
+      assertTrue(error.getMessage().contains("lenient()"), error::getMessage);
+      taskOf(sent).lenient().job(sent);
     }
-    assertEquals(3, logged.stream().filter(it -> it.contains("arguments of changing")).count());
     assertEquals(Map.of("city", "Rome"), trip(client, new Anything(new Address("Rome"))).value());
   }
 
+  /** An entity, whose `equals` overlooks that Jackson cannot see its amount. */
+  static class Payment {
+    public String id;
+    private long cents;
+    private String cache = "";
+
+    Payment() {}
+
+    Payment(String id, long cents) {
+      this.id = id;
+      this.cents = cents;
+    }
+
+    @JsonIgnore
+    public String getCache() {
+      cache = id + cents;
+      return cache;
+    }
+
+    @Override
+    public boolean equals(Object other) {
+      return other instanceof Payment it && id.equals(it.id);
+    }
+
+    @Override
+    public int hashCode() {
+      return id.hashCode();
+    }
+  }
+
+  static final class Refund extends Payment {
+    Refund(String id) {
+      super(id, 0);
+    }
+  }
+
+  record Settle(Set<Payment> payments) {}
+
+  record Tables(HashSet<Integer> ids, HashMap<Integer, Payment> payments) {}
+
   @Test
-  void argumentsThatOnlyOtherLanguagesCanUseAreSentWithOneWarning() throws Exception {
+  void ignoredFieldsAndTheOrderOfHashTablesDoNotMatter() {
+    var tables = new Tables(new HashSet<>(1024), new HashMap<>(1024));
+    for (int id : List.of(1, 16, 32)) {
+      tables.ids.add(id);
+      tables.payments.put(id, new Payment("p" + id, 0));
+      tables.payments.get(id).getCache();
+    }
+    taskOf(tables).job(tables);
+  }
+
+  @Test
+  void aResultThatWouldChangeIsDropped(Client client) throws Exception {
+    var task = new Task<>("answer", "answers", Nothing.class, Object.class);
+    var address = new Address("Rome");
+    for (Object changing : List.of(address, Set.of(1), Double.NaN, Map.of(7, 100))) {
+      var error = assertThrows(JobFailedException.class, () -> answer(client, task, changing));
+      assertEquals("RESULT_DROPPED", error.reason());
+    }
+    assertEquals("{a=[1, 0.1]}", answer(client, task, Map.of("a", List.of(1L, 0.1))).toString());
+    assertEquals(Map.of("city", "Rome"), answer(client, task.lenient(), address));
+  }
+
+  private static Object answer(Client client, Task<Nothing, Object> task, Object result)
+      throws Exception {
+    long number = task.enqueue(client, new Nothing());
+    Worker.Handler router = Task.router(task.handle((nothing, job) -> result));
+    assertEquals(1, Testing.drain(client.queue(task.queue()), router).completed());
+    return task.result(client, number);
+  }
+
+  @Test
+  void aResultIsOnlyThatOfTheSameTaskAndQueue(Client client) throws Exception {
+    var echo = new Task<>("echo", "own", Mail.class, Mail.class);
+    var mail = new Mail("a".repeat(1000), 1, null);
+    long number = echo.enqueue(client, mail);
+    Testing.drain(client.queue("own"), ROUTER);
+    assertEquals(mail, echo.result(client, number));
+    for (var other : List.of(ECHO, new Task<>("echo2", "own", Mail.class, Mail.class))) {
+      var error = assertThrows(JobFailedException.class, () -> other.result(client, number));
+      assertEquals("NOT_FOUND", error.reason());
+    }
+    assertEquals(Optional.of("b"), nameIn("{'args': {'task': 'a'}, 'task': 'b', 'x"));
+    assertEquals(Optional.empty(), nameIn("{'task': 'cut sho"));
+  }
+
+  private static Optional<String> nameIn(String start) {
+    return TaskFormat.nameIn(start.replace('\'', '"').getBytes(UTF_8));
+  }
+
+  @Test
+  void argumentsThatOnlyOtherLanguagesCanUseAreSentByALenientTask() throws Exception {
     var person = new Person("a", "b");
-    assertSentWithOneWarning(new Charge(new Money(5)), "{'amount': {'cents': 5}}");
-    assertSentWithOneWarning(new Code(() -> {}), "{'code': {}}");
-    assertSentWithOneWarning(new Tagged(null), "{'tags': []}");
-    assertSentWithOneWarning(
+    assertSent(new Charge(new Money(5)), "{'amount': {'cents': 5}}");
+    assertSent(new Code(() -> {}), "{'code': {}}");
+    assertSent(new Tagged(null), "{'tags': []}");
+    assertSent(
         new Greet(List.of(person), 1),
         "{'people': [{'first': 'a', 'last': 'b', 'full': 'a b'}], 'count': 1}");
     assertEquals(Wire.decode("{\"task\": \"echo\"}"), bodyOf(ECHO.job(null)));
@@ -268,9 +359,9 @@ class TasksTest {
   void gettersDoNotChangeWhatAJavaWorkerGets(Client client) throws Exception {
     assertEquals(new Limited(null), trip(client, new Limited(null)));
     var person = new Person("a", "b");
-    assertSentWithOneWarning(person, "{'first': 'a', 'last': 'b'}");
-    assertSentWithOneWarning(new Link("a"), "{'url': 'a'}");
-    assertSentWithOneWarning(
+    assertSent(person, "{'first': 'a', 'last': 'b'}");
+    assertSent(new Link("a"), "{'url': 'a'}");
+    assertSent(
         new Reversed(List.of(person, new Person("c", "d"))),
         "{'people': [{'first': 'a', 'last': 'b'}, {'first': 'c', 'last': 'd'}]}");
     assertEquals(new Endless(1), exactTrip(client, new Endless(1)));
@@ -284,7 +375,7 @@ class TasksTest {
   void strictArgumentsAreTheirComponentsAndMustBeDecodable() throws Exception {
     var charge = new StrictCharge(new Money(5));
     assertThrows(IllegalArgumentException.class, () -> taskOf(charge).job(charge));
-    assertThrows(IllegalArgumentException.class, () -> taskOf(charge).job(null));
+    assertThrows(IllegalArgumentException.class, () -> taskOf(charge).lenient().job(null));
     var greet = new StrictGreet(new Person("a", "b"));
     assertEquals(2, bodyOf(taskOf(greet).job(greet)).at("/args/person").size());
   }
@@ -299,18 +390,9 @@ class TasksTest {
     PING.job(null);
   }
 
-  private static <A extends Record> void assertSentWithOneWarning(A arguments, String json)
-      throws Exception {
-    String name = "warned " + arguments.getClass().getSimpleName();
-    var task = new Task<>(name, "tasks", taskOf(arguments).argumentsType(), Void.class);
-    List<String> log =
-        logOf(
-            logged -> {
-              task.job(arguments);
-              assertEquals(
-                  Wire.decode(json.replace('\'', '"')), bodyOf(task.job(arguments)).get("args"));
-            });
-    assertEquals(1, log.stream().filter(it -> it.contains(name)).count(), log::toString);
+  private static <A extends Record> void assertSent(A arguments, String json) {
+    NewJob job = taskOf(arguments).lenient().job(arguments);
+    assertEquals(Wire.decode(json.replace('\'', '"')), bodyOf(job).get("args"));
   }
 
   private static JsonNode bodyOf(NewJob job) {
@@ -329,7 +411,7 @@ class TasksTest {
   }
 
   private static <A extends Record> A trip(Client client, A sent) throws Exception {
-    Task<A, Void> task = taskOf(sent);
+    Task<A, Void> task = taskOf(sent).lenient();
     var arrived = new AtomicReference<A>();
     Task.Route route =
         task.handle(

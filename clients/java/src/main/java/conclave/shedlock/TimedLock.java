@@ -4,9 +4,6 @@ import static java.lang.System.Logger.Level.WARNING;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 import static java.util.concurrent.TimeUnit.SECONDS;
 
-import conclave.Client;
-import conclave.Grant;
-import conclave.LockLostException;
 import java.time.Duration;
 import java.util.Optional;
 import java.util.concurrent.Future;
@@ -15,8 +12,9 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import net.javacrumbs.shedlock.core.AbstractSimpleLock;
 import net.javacrumbs.shedlock.core.LockConfiguration;
 import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.support.LockException;
 
-/** Holds a grant until it is unlocked, expires, or passes to an extension. */
+/** Keeps a hold until it is unlocked, expires, or passes to an extension. */
 final class TimedLock extends AbstractSimpleLock {
   private static final System.Logger LOGGER = System.getLogger("conclave");
   private static final ScheduledThreadPoolExecutor TIMER =
@@ -33,43 +31,56 @@ final class TimedLock extends AbstractSimpleLock {
 
   private final long began = System.nanoTime();
   private final AtomicBoolean hasEnded = new AtomicBoolean();
-  private final Grant grant;
+  private final String name;
+  private final Hold hold;
 
   /** The minimum hold, unless the cluster enforces all of it. */
   private final Duration kept;
 
   private final Future<?> expiry;
 
-  private TimedLock(Grant grant, LockConfiguration configuration, Duration kept) {
+  TimedLock(String name, Hold hold, LockConfiguration configuration, Duration kept) {
     super(configuration);
-    this.grant = grant;
+    this.name = name;
+    this.hold = hold;
     this.kept = kept;
     expiry = TIMER.schedule(this::expire, nanosLeft(configuration.getLockAtMostFor()), NANOSECONDS);
   }
 
-  static SimpleLock of(Grant grant, LockConfiguration configuration, Duration kept) {
-    grant.onLoss().thenAccept(loss -> LOGGER.log(WARNING, "lost " + grant.name() + ": " + loss));
-    return new TimedLock(grant, configuration, kept);
+  /** ShedLock allows any duration. */
+  static Duration nonNegative(Duration time) {
+    return time.isNegative() ? Duration.ZERO : time;
   }
 
   @Override
   protected void doUnlock() {
+    hold.endTask();
     if (!endBeforeExpiry()) {
       return;
     }
     if (nanosLeft(kept) > 0) {
-      TIMER.schedule(() -> release(Duration.ZERO), nanosLeft(kept), NANOSECONDS);
+      TIMER.schedule(() -> hold.release(Duration.ZERO), nanosLeft(kept), NANOSECONDS);
     } else {
-      release(UNLOCK_WAIT);
+      hold.release(UNLOCK_WAIT);
     }
   }
 
   @Override
   protected Optional<SimpleLock> doExtend(LockConfiguration next) {
-    boolean isHeld = nanosLeft(lockConfiguration.getLockAtMostFor()) > 0 && grant.loss().isEmpty();
-    return isHeld && endBeforeExpiry()
-        ? Optional.of(new TimedLock(grant, next, next.getLockAtLeastFor()))
+    return nanosLeft(lockConfiguration.getLockAtMostFor()) > 0
+            && extendHold(next)
+            && endBeforeExpiry()
+        ? Optional.of(new TimedLock(name, hold, next, next.getLockAtLeastFor()))
         : Optional.empty();
+  }
+
+  private boolean extendHold(LockConfiguration next) {
+    try {
+      return hold.extend(nonNegative(next.getLockAtMostFor()));
+    } catch (InterruptedException e) {
+      Thread.currentThread().interrupt();
+      throw new LockException("interrupted while extending " + name, e);
+    }
   }
 
   private boolean endBeforeExpiry() {
@@ -80,23 +91,8 @@ final class TimedLock extends AbstractSimpleLock {
 
   private void expire() {
     if (!hasEnded.getAndSet(true)) {
-      release(Duration.ZERO);
-      LOGGER.log(WARNING, grant.name() + " was not unlocked within its lockAtMostFor");
-    }
-  }
-
-  private void release(Duration wait) {
-    try {
-      Client.within(
-          wait,
-          () -> {
-            grant.close();
-            return null;
-          });
-    } catch (InterruptedException e) {
-      Thread.currentThread().interrupt();
-    } catch (LockLostException logged) {
-      // ShedLock unlocks in a finally block, where this would replace the task's own outcome.
+      hold.release(Duration.ZERO);
+      LOGGER.log(WARNING, name + " was not unlocked within its lockAtMostFor");
     }
   }
 

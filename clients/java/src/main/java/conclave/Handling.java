@@ -1,0 +1,44 @@
+package conclave;
+
+/**
+ * Ends the waits of a handler with its job.
+ *
+ * <p>An interrupt ends only the wait that is under way. A handler may catch it and wait again, or
+ * wait in {@link LockView#lock}, which ignores interrupts. It would then get its lock long after
+ * its job was cancelled. So no wait begins on the thread of a handler that was told to stop.
+ */
+final class Handling {
+  private static final ThreadLocal<Job> CURRENT = new ThreadLocal<>();
+
+  private Handling() {}
+
+  static void run(Worker.Handler handler, Job job) throws Exception {
+    CURRENT.set(job);
+    try {
+      handler.handle(job);
+    } finally {
+      CURRENT.remove();
+    }
+  }
+
+  /** Call it before a wait that an interrupt ends. */
+  static void checkWait() throws InterruptedException {
+    Job job = CURRENT.get();
+    if (job != null && job.isCancelled()) {
+      Thread.interrupted();
+      throw new InterruptedException(describeStop(job));
+    }
+  }
+
+  /** Call it before each try of a wait that cannot throw {@link InterruptedException}. */
+  static void checkUninterruptibleWait() {
+    Job job = CURRENT.get();
+    if (job != null && job.isCancelled()) {
+      throw new ConclaveException("STALE_CLAIMS", describeStop(job));
+    }
+  }
+
+  private static String describeStop(Job job) {
+    return job + " was told to stop: " + job.stopReason().orElseThrow();
+  }
+}
