@@ -46,8 +46,8 @@ class Tasks(Conclave):
 
     def __init__(self, endpoints: str, queue: str, keep_result: float) -> None:
         super().__init__(endpoints, queue)
-        self._app = conclave.tasks.App(endpoints)
-        self._task = self._app.task(queue=queue, keep_result=keep_result)(handle)
+        self._app = conclave.tasks.App(endpoints, queue=queue)
+        self._task = self._app.task(keep_result=keep_result)(handle)
 
     def put(self) -> None:
         self._task.enqueue(BODY)

@@ -69,7 +69,7 @@ def enqueue_a_task(db: Database) -> None:
 
     def send(to: str, copies: int) -> None: ...
 
-    task = conclave.tasks.App().task(queue="tasks", attempts=5)(send)
+    task = conclave.tasks.App(queue="tasks").task(attempts=5)(send)
     with psycopg.connect(db.url("app")) as connection:
         conclave.postgres.enqueue(connection, task.job(to="ann@example.com", copies=2))
 

@@ -91,7 +91,7 @@ for result in lost:
     raises(TaskResultUnavailable, backend.get_result, result.id)
 raises(TaskResultUnavailable, expired.refresh)
 raises(ImproperlyConfigured, task_backends["any"].get_result, ann.id)
-raises(TaskResultUnavailable, task_backends["direct"].get_result, ann.id)
+assert task_backends["direct"].get_result(ann.id).status == "SUCCESSFUL"
 [job] = default.find(key=later.id.partition("-")[2])
 mistyped = later.id[:-1] + ("1" if later.id.endswith("0") else "0")
 for wrong in "0", "0-", mistyped, str(job.number), f"{job.number}{later.id[1:]}":

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import conclave.tasks
 
-app = conclave.tasks.App()
+app = conclave.tasks.App(queue="greetings")
 
 
 @dataclass

@@ -1,13 +1,17 @@
 """Runs the conformance scenarios' commands; see docs/reference/clients.md for the protocol."""
 
 import asyncio
+import math
 import os
 import sys
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from typing import Any
 
 import conclave
 from conclave import aio
+from conclave.tasks import App
+from conclave.testing import adrain
 
 
 class Crash(BaseException):
@@ -37,7 +41,9 @@ class Driver:
         except conclave.Error as error:
             is_unavailable = isinstance(error, conclave.Unavailable)
             reply = f"error {'UNAVAILABLE' if is_unavailable else error.reason or 'UNKNOWN'}"
-            if words[0] in ("try", "fill"):
+            if words[0] in ("result", "wait") and isinstance(error, conclave.WaitTimeout):
+                reply = "error WAIT_TIMEOUT"
+            if words[0] in ("try", "fill") or error.reason == "RESULT_DROPPED":
                 reply = " ".join([reply, *str(error).split()])
         print(command, reply, flush=True)
 
@@ -73,12 +79,30 @@ class Driver:
                 return await self.try_lock(name, int(millis) / 1000)
             case ["fill", name, size]:
                 return await self.put(name, bytes(int(size)))
-            case ["result", number, millis]:
-                return await self.result(int(number), int(millis) / 1000)
+            case ["result", name, number, millis]:
+                queue = self.client.queue(name)
+                return (await queue.result(int(number), wait=int(millis) / 1000)).decode()
+            case ["wait", name, number, millis]:
+                await self.client.queue(name).job(int(number)).wait(int(millis) / 1000)
+            case ["cancel-job", name, number]:
+                return str(await self.client.queue(name).cancel(int(number))).lower()
+            case ["schedule", name, schedule]:
+                await self.client.queue(name).schedule(schedule, "", every=3600)
+            case ["unschedule", name, schedule]:
+                await self.client.queue(name).unschedule(schedule)
+            case ["put-with", name, body, *options]:
+                job = await self.client.queue(name).submit(body, **dict(map(option, options)))
+                return f"{job.number} {'duplicate' if job.duplicate else 'new'}"
+            case ["within", lock, name]:
+                return await self.within(lock, self.client.queue(name))
+            case ["drain-test", name, *allow]:
+                await drain(self.client.queue(name), bool(allow))
+            case ["damaged", name]:
+                await enqueue_infinity(name)
             case ["cancel", name, text]:
-                return counts(await self.client.queue(name).cancel_matching(body=text))
+                return counts(await self.client.queue(name).cancel_matching(body_contains=text))
             case ["redrive", name, text]:
-                return counts(await self.client.queue(name).redrive_matching(body=text))
+                return counts(await self.client.queue(name).redrive_matching(body_contains=text))
             case ["lead", name]:
                 await self.client.election(name).lead(self.term)
             case ["preside", name, value, priority, *preempt]:
@@ -175,6 +199,16 @@ class Driver:
                     if not job.cancelled:
                         raise
                 await self.count(f"{job.queue}-ended")
+            case [b"linger", millis]:
+                with suppress(asyncio.CancelledError):
+                    await asyncio.shield(self.count(f"{job.queue}-started"))
+                    await asyncio.Event().wait()
+                await asyncio.sleep(int(millis) / 1000)
+                await self.count(f"{job.queue}-ended")
+                return "done"
+            case [b"lock", name]:
+                # A thread, since it cannot be cancelled.
+                await asyncio.to_thread(self.count_locked, name.decode(), f"{job.queue}-locked")
             case [b"crash"]:
                 raise Crash
             case [b"exit"]:
@@ -193,12 +227,26 @@ class Driver:
                 raise ValueError("the job failed")
         return None
 
-    async def result(self, number: int, wait: float) -> str:
-        try:
-            # Jobs are numbered across queues.
-            return (await self.client.queue("any").result(number, wait=wait)).decode()
-        except conclave.WaitTimeout as error:
-            raise conclave.Error(str(error), "WAIT_TIMEOUT") from error
+    def count_locked(self, lock: str, counter: str) -> None:
+        client = conclave.Client(self.client)
+        with client.lock(lock):
+            client.counter(counter).add()
+
+    async def within(self, lock: str, queue: aio.Queue) -> str:
+        outcome = "applied"
+        with suppress(conclave.LockLost):
+            async with self.client.lock(lock):
+                with suppress(asyncio.CancelledError):
+                    await self.client.counter(f"{lock}-entered").add()
+                    await asyncio.Event().wait()
+                await asyncio.sleep(0.5)
+                try:
+                    await queue.put("stale")
+                except conclave.LockLost:
+                    outcome = "refused"
+                with aio.despite_loss():
+                    await queue.put("recorded")
+        return outcome
 
     async def timestamps(self, calls: int) -> list[int]:
         received = [await self.client.timestamp() for _ in range(calls)]
@@ -236,7 +284,7 @@ class Driver:
 
     async def count(self, name: str) -> None:
         while True:
-            with suppress(conclave.SessionLost, conclave.Unavailable):
+            with aio.despite_loss(), suppress(conclave.SessionLost, conclave.Unavailable):
                 await self.client.counter(name).add()
                 return
 
@@ -245,6 +293,27 @@ async def hang() -> None:
     while True:
         with suppress(asyncio.CancelledError):
             await asyncio.Event().wait()
+
+
+async def drain(queue: aio.Queue, allow_real_cluster: bool) -> None:
+    try:
+        await adrain(queue, lambda _: asyncio.sleep(0), allow_real_cluster=allow_real_cluster)
+    except RuntimeError as error:
+        raise conclave.Error(str(error), "REFUSED") from error
+
+
+async def enqueue_infinity(queue: str) -> None:
+    def cap(limits: list[float | None]) -> None: ...
+
+    try:
+        await App(queue=queue).task(cap).aenqueue([math.inf])
+    except TypeError as error:
+        raise conclave.Error(str(error), "INVALID_ARGUMENT") from error
+
+
+def option(word: str) -> tuple[str, Any]:
+    name, has_value, value = word.partition("=")
+    return name, value if has_value else True
 
 
 def counts(matches: aio.Matches) -> str:

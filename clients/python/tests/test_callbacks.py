@@ -65,7 +65,7 @@ def check_closed(error: BaseException | None) -> None:
 
 @pytest.fixture
 def app(cluster: Cluster) -> Iterator[App]:
-    yield (app := App(cluster.endpoints))
+    yield (app := App(cluster.endpoints, queue="tasks"))
     app.close()
 
 

@@ -133,7 +133,7 @@ def test_an_ack_does_not_come_back_as_an_event(cluster: Cluster, tmp_path: Path)
         messages = [connection.default_channel.basic_get(project.name) for _ in range(2)]
         messages[0].ack()
         until(lambda: project.queue.stats().claimed == 1)
-        (cancelled,) = project.queue.cancel_matching(body="add").changed
+        (cancelled,) = project.queue.cancel_matching(body_contains="add").changed
         until(lambda: on_ended.called)
         assert [int(it.args[0][0]) for it in on_ended.call_args_list] == [cancelled]
 

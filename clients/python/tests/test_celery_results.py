@@ -11,14 +11,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from celery import chord, signals
+from celery import Celery, chord, signals
 from celery.app.task import Context
-from celery.exceptions import ChordError
+from celery.exceptions import ChordError, ImproperlyConfigured
 from celery.exceptions import TimeoutError as ResultTimeout
 from celery_harness import Project
 from harness import WAIT, Balancer, Proxy, post, until
 
-from conclave.celery import _options
 from conclave.testing import Cluster
 
 
@@ -247,14 +246,18 @@ def test_an_expired_chord_fails(cluster: Cluster, tmp_path: Path) -> None:
         assert isinstance(result.result, ChordError)
 
 
-def test_a_prefix_for_the_broker_alone_logs_a_warning(
-    cluster: Cluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    _options._warn_once.cache_clear()
-    options = {"global_keyprefix": "staging:"}
-    with Project(cluster.endpoints, tmp_path, broker_transport_options=options) as project:
-        assert project.app.AsyncResult("unknown").state == "PENDING"
-        assert "does not apply to results" in caplog.text
+@pytest.mark.parametrize("has_host", [False, True])
+def test_a_prefix_for_the_broker_alone_is_rejected(cluster: Cluster, has_host: bool) -> None:
+    def state(**results: str) -> object:
+        url = f"conclave://{cluster.endpoints[0]}"
+        app = Celery(broker=url, backend=url if has_host else "conclave://", set_as_current=False)
+        app.conf.broker_transport_options = {"global_keyprefix": "staging:"}
+        app.conf.result_backend_transport_options = results
+        return app.AsyncResult("unknown").state
+
+    with pytest.raises(ImproperlyConfigured, match="does not apply to results"):
+        state()
+    assert state(global_keyprefix="") == state(global_keyprefix="staging:") == "PENDING"
 
 
 def test_overlapping_runs_send_one_chord_body(cluster: Cluster, tmp_path: Path) -> None:

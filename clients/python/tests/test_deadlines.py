@@ -18,7 +18,7 @@ Put = Callable[[], object]
 
 @pytest.fixture
 def app(proxy: Proxy) -> Iterator[App]:
-    app = App(proxy.endpoint)
+    app = App(proxy.endpoint, queue="tasks")
     yield app
     app.client.close()
 

@@ -502,7 +502,7 @@ def test_an_interrupted_put_leaves_its_response_to_nobody(
         sender.join()
         signal.signal(signal.SIGUSR1, previous)
     number = proxied.queue(name).put("b")
-    assert [job.number for job in proxied.queue(name).find(body="b")] == [number]
+    assert [job.number for job in proxied.queue(name).find(body_contains="b")] == [number]
     assert not proxied.session()._inner._state.requests.unfinished
 
 
@@ -535,7 +535,7 @@ while not (direct._line and direct._line.has_served):
 FORK = """
 own, child = direct._line._connection._socket, os.fork()
 numbers = [queue.put(str(os.getpid())) for _ in range(20)]
-assert [job.number for job in queue.find(body=str(os.getpid()))] == numbers
+assert [job.number for job in queue.find(body_contains=str(os.getpid()))] == numbers
 assert (own.fileno() == -1) == (child == 0)
 if child:
     print(os.waitpid(child, 0)[1])

@@ -21,8 +21,8 @@ from conclave.testing import Cluster
 
 GUIDE = (Path(__file__).parents[3] / "docs/integrations/django.md").read_text("utf-8")
 BLOCKS = re.findall(r"^```python\n(.*?)^```", GUIDE, re.M | re.S)
-# postgres/tests runs the three that need PostgreSQL.
-SETTINGS, TASKS, USE, _, _, _, ON_COMMIT, PROGRESS, TEST = BLOCKS
+# postgres/tests runs the two that need PostgreSQL.
+SETTINGS, TASKS, USE, ATOMIC, _, _, PROGRESS, TEST = BLOCKS
 
 MORE_TASKS = """
 import asyncio, os, pathlib, time
@@ -60,6 +60,11 @@ async def resume():
     if len(seen) < 3:
         raise OSError if job.snoozes else conclave.Snooze(600)
     return seen
+
+@task
+def wait():
+    pathlib.Path("started").touch()
+    wait.get_backend().client.counter("never").wait(1)
 
 @task
 def hold():
@@ -157,12 +162,88 @@ def test_the_guide(project: Project, client: Client) -> None:
     project.migrate()
     project.shell('User.objects.create(username="ann")\nuser = User.objects.get()\n' + USE)
     failing = "assert raises(Exception, lambda: sign_up('ann'))"
-    project.shell(f"{ON_COMMIT}{failing}\nsign_up('bob')")
+    project.shell(f"{ATOMIC}{failing}\nsign_up('bob')")
     stats = client.queue(project.queue).stats()
     assert (stats.ready, stats.delayed) == (2, 1)
     with project.worker("--drain", "--processes", "2") as worker:
         assert worker.communicate(timeout=WAIT)[1].count("task shop.tasks.welcome") == 2
     assert worker.returncode == 0
+
+
+def test_a_task_follows_its_transaction(project: Project) -> None:
+    project.configure("DATABASES['other'] = DATABASES['default'] | {'NAME': 'other.sqlite3'}")
+    project.migrate()
+    waiting = project.shell(f"""
+        from asgiref.sync import async_to_sync
+        from django.db import transaction
+        from conclave.django import TaskResultUnavailable
+        queue = backend.client.queue({project.queue!r})
+        with transaction.atomic():
+            kept = async_to_sync(describe.aenqueue)("kept")
+            for database in "default", "other":
+                with transaction.atomic(database):
+                    lost = describe.enqueue("lost")
+                    transaction.set_rollback(True, database)
+            with transaction.atomic("other"):
+                describe.enqueue("both")
+            kept.refresh()
+            assert kept.status == "READY" and not queue.stats().ready
+            assert raises(TaskResultUnavailable, lambda: backend.get_result(kept.id))
+            assert raises(TypeError, lambda: describe.enqueue([{{7: 100}}]))
+        assert queue.stats().ready == 2 and drain() == 0
+        assert raises(TaskResultUnavailable, lambda: backend.get_result(lost.id))
+        kept.refresh()
+        assert kept.return_value == [1, kept.id, ["kept"], {{}}]
+        print(kept.id)
+    """)
+    assert project.shell(f"print(backend.get_result({waiting!r}).status)") == "SUCCESSFUL"
+
+
+def test_a_test_case_has_pending_tasks(project: Project) -> None:
+    project.run_tests(
+        TEST
+        + textwrap.indent(
+            textwrap.dedent("""
+                def test_follow_ups_run_once(self):
+                    from shop.tasks import remind_all
+                    User.objects.create(username="ann")
+                    with self.captureOnCommitCallbacks(execute=True):
+                        remind_all.enqueue()
+                        self.assertEqual(drain(default_task_backend).completed, 2)
+                    self.assertEqual(drain(default_task_backend).completed, 0)
+
+                async def test_async(self):
+                    from conclave.testing import adrain
+                    from shop.tasks import text
+                    await text.aenqueue("", 1)
+                    self.assertEqual((await adrain(default_task_backend)).completed, 1)
+
+                def test_the_command(self):
+                    from django.core.management import call_command
+                    from shop.tasks import text
+                    result = text.enqueue("", 1)
+                    call_command("conclave_worker", drain=True)
+                    result.refresh()
+                    self.assertEqual(result.return_value, "x")
+            """),
+            "    ",
+        )
+    )
+
+
+def test_a_task_whose_wait_a_shutdown_ends_is_given_back(project: Project, client: Client) -> None:
+    project.shell("wait.enqueue()")
+    with project.worker("--stop-timeout", "0") as worker:
+        until((project.directory / "started").exists)
+        worker.terminate()
+        assert worker.wait(WAIT) == 0
+    assert client.queue(project.queue).take(wait=WAIT)[0].attempt == 1
+
+
+def test_a_naive_time_is_in_the_projects_zone(project: Project, client: Client) -> None:
+    project.configure("USE_TZ, TIME_ZONE = False, 'Asia/Tokyo'")
+    project.shell("fail.using(run_after=timezone.now() + datetime.timedelta(hours=1)).enqueue('')")
+    assert client.queue(project.queue).stats().delayed == 1
 
 
 def test_results(project: Project) -> None:
@@ -252,7 +333,8 @@ def test_progress_and_snoozes(project: Project) -> None:
         resumed.refresh(), reminded.refresh()
         assert resumed.return_value == [[1, 0, False], [1, 1, False], [2, 1, True]], resumed
         assert reminded.status == "SUCCESSFUL"
-        assert len(backend.client.queue({project.queue!r}).find(finished=True, body="welcome")) == 2
+        queue = backend.client.queue({project.queue!r})
+        assert len(queue.find(finished=True, body_contains="welcome")) == 2
     """)
 
 

@@ -151,7 +151,7 @@ def test_an_async_handler_runs_on_the_tests_loop(cluster: Cluster, name: str) ->
 
 
 def test_a_snoozing_task_lets_a_later_one_run(cluster: Cluster, name: str) -> None:
-    app, paid = App(cluster.endpoints), []
+    app, paid = App(cluster.endpoints, queue="tasks"), []
 
     @app.task(queue=f"{name}-payments", delay=DAY)
     async def pay() -> None:
@@ -177,7 +177,7 @@ def test_a_queue_needs_a_handler(queue: Queue) -> None:
 
 
 def test_handlers_and_tasks_run_on_the_tests_thread(cluster: Cluster, queue: Queue) -> None:
-    app = App(cluster.endpoints)
+    app = App(cluster.endpoints, queue="tasks")
 
     @app.task(queue=queue._inner.name)
     def query() -> None:

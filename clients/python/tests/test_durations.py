@@ -1,6 +1,7 @@
 """Numbers that were meant as milliseconds."""
 
 import math
+from collections.abc import Callable
 from datetime import timedelta
 
 import pytest
@@ -15,14 +16,21 @@ def unwarned(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("conclave._durations._warned", {})
 
 
-def test_a_long_ttl_gets_one_warning(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
-    for _ in range(2):
-        with cluster.connect(ttl=30_000) as client:
-            assert client.session().remaining > 20_000
-    [message] = caplog.messages
-    assert "ttl=30000 is read as seconds (8.3 hours)" in message
-    with pytest.raises(InvalidArgument, match="300000 seconds"):
-        cluster.connect(ttl=300_000)
+def test_a_long_ttl_needs_a_timedelta(cluster: Cluster, client: Client, name: str) -> None:
+    calls: list[Callable[[float], object]] = [
+        lambda it: cluster.connect(ttl=it),
+        lambda it: client.lock(name, lock_delay=it),
+        lambda it: client.lock(name, at_least=it),
+        lambda it: client.keys.put(name, "", ttl=it),
+        lambda it: client.service(name).register("10.0.0.7:80", ttl=it),
+        lambda it: client.safe_point(name).hold("backup", at=1, ttl=it),
+    ]
+    for call in calls:
+        with pytest.raises(InvalidArgument, match=r"\(8.3 hours\).*write 30, or timedelta"):
+            call(30_000)
+    client.lock(name, at_least=3600)
+    with cluster.connect(ttl=timedelta(seconds=30_000)) as patient:
+        assert patient.session().remaining > 20_000
 
 
 @pytest.mark.parametrize("delay", [1000, 5000.0, 60_000, 900_000, 3_600_000, 86_400_000])
@@ -56,13 +64,6 @@ def test_each_option_has_its_own_warning(
 def test_a_servers_rejection_gives_the_unit(client: Client, name: str) -> None:
     with pytest.raises(InvalidArgument, match="takes seconds"):
         client.lock(name, lock_delay=500).acquire()
-
-
-def test_a_unix_time_is_suspected(caplog: pytest.LogCaptureFixture) -> None:
-    for _ in range(2):
-        NewJob("q", "", delay=1_798_948_050.5)
-    [message] = caplog.messages
-    assert "not a Unix time" in message
 
 
 def test_text_is_rejected_with_the_unit() -> None:

@@ -66,7 +66,7 @@ def test_the_environment_leads_to_the_test_cluster(cluster: Cluster, tmp_path: P
 ISOLATION = """
 import conclave.tasks, pytest
 
-app = conclave.tasks.App()
+app = conclave.tasks.App(queue="tasks")
 
 @pytest.mark.parametrize("run", [1, 2])
 def test_it(conclave_client, conclave_fresh_client, run):

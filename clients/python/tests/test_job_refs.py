@@ -123,9 +123,9 @@ def test_finished_jobs_are_found_newest_first(client: Client, name: str) -> None
     assert (done.number, done.status, cancelled.status) == (first, "done", "cancelled")
     assert (done.body, done.body_bytes) == (body.encode()[:100], 201) and done.finished_at
     assert queue.find(finished=True, limit=1) == queue.find(finished=True, key="k") == [done]
-    assert queue.find(finished=True, group="bob", body="SEC") == [cancelled]
+    assert queue.find(finished=True, group="bob", body_contains="SEC") == [cancelled]
     with pytest.raises(InvalidArgument):
-        queue.find(finished=True, error="x")
+        queue.find(finished=True, error_contains="x")
     with pytest.raises(TypeError, match="finished"):
         queue.cancel_matching(finished=True, group="ann")  # type: ignore[call-arg]
 
@@ -134,5 +134,5 @@ def test_a_search_of_finished_jobs_takes_several_steps(client: Client, name: str
     queue, numbers = client.queue(name), []
     for _ in range(2):
         numbers += client.put_jobs([NewJob(name, "x", keep_result=600)] * 600)
-    queue.cancel_matching(body="x")
+    queue.cancel_matching(body_contains="x")
     assert sorted(it.number for it in queue.find(finished=True)) == numbers

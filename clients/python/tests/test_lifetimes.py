@@ -102,7 +102,7 @@ def test_a_second_close_waits_for_the_first(
 ) -> None:
     monkeypatch.setattr("conclave._engine.CLEANUP_TIMEOUT", WAIT)
     with ThreadPoolExecutor() as threads, Proxy(cluster.endpoints[0]) as proxy:
-        app = App(proxy.endpoint, timeout=WAIT)
+        app = App(proxy.endpoint, queue="tasks", timeout=WAIT)
         session = app.client.session()
         close = app.close if kind == "app" else session.close
         proxy.reject.add(b"/v1/session/close")

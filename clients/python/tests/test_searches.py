@@ -94,7 +94,7 @@ def test_cancelling_spares_finished_jobs_and_others(client: Client, name: str) -
     other = queue.put("y")
     statuses = [job.status for job in queue.find()]
     assert statuses == ["done", "claimed", "ready", "ready"]
-    assert queue.cancel_matching(body="x") == Matches([claimed, ready], [])
+    assert queue.cancel_matching(body_contains="x") == Matches([claimed, ready], [])
     assert running.wait_cancelled(WAIT) and queue.result(done) == b"kept"
     assert [job.number for job in queue.take(5)] == [other]
 
@@ -119,7 +119,7 @@ def test_no_match_starts_because_its_blocker_is_cancelled(
     with ThreadPoolExecutor() as threads:
         taking = threads.submit(queue.take, wait=WAIT)
         until(is_waiting)
-        cancelled = queue.cancel_matching(body="match")
+        cancelled = queue.cancel_matching(body_contains="match")
         queue.put("other")
         assert [job.body for job in taking.result()] == [b"other"]
     assert cancelled == Matches(matches, [])
@@ -133,7 +133,7 @@ def test_a_redrive_tells_which_jobs_it_skipped(cluster: Cluster, name: str) -> N
             for job in await queue.take(3):
                 await job.fail("broken", dead=True)
             await queue.put("a2", key="a2", delay=3600)
-            assert await queue.redrive_matching(body="a") == Matches([first], [taken])
+            assert await queue.redrive_matching(body_contains="a") == Matches([first], [taken])
             assert [(job.number, job.attempt) for job in await queue.take(4)] == [(first, 1)]
             assert [job.body for job in await queue.find(dead_only=True)] == [b"a2", b"b"]
 
@@ -159,7 +159,7 @@ def test_the_steps_of_a_change_are_merged(proxy: Proxy) -> None:
     steps = step(10, skipped=(11,)), step(), step(9, skipped=(2,), done=True)
     proxy.rejection = response(200, "".join(steps))
     with conclave.connect(proxy.endpoint) as client:
-        assert client.queue("q").cancel_matching(body="x") == Matches([9, 10], [2, 11])
+        assert client.queue("q").cancel_matching(body_contains="x") == Matches([9, 10], [2, 11])
 
 
 @pytest.mark.parametrize(
@@ -178,7 +178,7 @@ def test_a_change_that_may_have_begun_is_not_repeated(proxy: Proxy, partial: byt
         conclave.connect(proxy.endpoint, timeout=3) as client,
         pytest.raises(conclave.Unavailable) as raised,
     ):
-        client.queue("q").redrive_matching(body="x")
+        client.queue("q").redrive_matching(body_contains="x")
     until(lambda: proxy.rejected)
     assert raised.value.may_have_applied and proxy.rejected == 1
 
@@ -188,4 +188,4 @@ def test_a_change_that_has_not_begun_fails_over(
 ) -> None:
     number, proxy.rejection = client.queue(name).put("x"), response(503, NOT_LEADER)
     with conclave.connect([proxy.endpoint, *cluster.endpoints], timeout=WAIT) as moving:
-        assert moving.queue(name).cancel_matching(body="x") == Matches([number], [])
+        assert moving.queue(name).cancel_matching(body_contains="x") == Matches([number], [])

@@ -161,4 +161,4 @@ def test_bad_lists_of_queues_are_rejected(client: Client, name: str) -> None:
     with pytest.raises(TypeError, match="name of a queue"):
         client.work([client.queue(name)], print)  # type: ignore[list-item]
     with pytest.raises(InvalidArgument, match="in_order needs the queues"):
-        App().work(in_order=True)
+        App(queue="tasks").work(in_order=True)

@@ -13,7 +13,7 @@ APP = """
 import os, pathlib, signal, time
 import conclave.tasks
 
-app = conclave.tasks.App(ttl=600)
+app = conclave.tasks.App(queue="tasks", ttl=600)
 task = app.task(queue=os.environ["QUEUE"])
 
 @task

@@ -48,7 +48,7 @@ class Login(pydantic.BaseModel):
 
 @pytest.fixture
 def app(cluster: Cluster) -> Iterator[App]:
-    app = App(cluster.endpoints, **cluster.options())
+    app = App(cluster.endpoints, queue="tasks", **cluster.options())
     yield app
     app.close()
 
@@ -113,97 +113,6 @@ def test_arguments_that_do_not_fit_are_not_enqueued(app: App, client: Client, na
     assert client.queue(name).stats().ready == 0
 
 
-@dataclass
-class Gift(Line):
-    note: str
-
-
-@dataclass
-class Stamped:
-    stamp: str = ""
-
-    def __post_init__(self) -> None:
-        self.stamp = uuid4().hex
-
-
-class Order(pydantic.BaseModel):
-    coupon: str = pydantic.Field("", exclude=True)
-
-
-def echoing(app: App, kind: object) -> Any:
-    def echo(value: Any) -> None: ...
-
-    echo.__annotations__["value"] = kind
-    return app.task(echo)
-
-
-@pytest.mark.parametrize(
-    ("kind", "value", "message"),
-    [
-        (list[float | None], [1.5, float("nan")], "JSON has no nan"),
-        (dict[int, list[str]], {1: [b"ann"]}, "Expected `str`, got `bytes`"),
-        (dict[str, float | None], {"a": float("-inf")}, "JSON has no -inf"),
-        (str, bytearray(b"ann"), "Expected `str`, got `bytes`"),
-        (bytes, "abcd", "Expected `bytes`, got `str`"),
-    ],
-)
-def test_an_argument_that_would_be_corrupted_gets_one_warning_unless_strict(
-    kind: object, value: object, message: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    with pytest.raises(TypeError, match=f"argument 'value': {message}"):
-        echoing(App(strict=True), kind).job(value)
-    task = echoing(App(), kind)
-    for _ in range(2):
-        task.job(value)
-    assert caplog.messages.count(f"task 'echo': argument 'value': {message}") == 1
-
-
-@dataclass
-class Reading:
-    level: float | None
-
-
-def test_a_nan_in_an_optional_field_arrives_as_none() -> None:
-    def show(reading: Reading) -> str:
-        return str(reading.level)
-
-    with (app := App()).inline():
-        assert app.task(show).enqueue(Reading(float("nan"))).get() == "None"
-
-
-@pytest.mark.parametrize(
-    ("kind", "value", "message"),
-    [
-        (list[Line], [Gift(Decimal(1), Color.RED, "hi")], "Gift arrives without its field 'note'"),
-        (Stamped, Stamped(), "a value of type str arrives changed"),
-        (Order, Order(coupon="free"), "a value of type str arrives changed"),
-    ],
-)
-def test_an_argument_that_its_own_type_changes_gets_one_warning(
-    kind: object, value: object, message: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    task = echoing(App(), kind)
-    for _ in range(2):
-        task.job(value)
-    assert caplog.messages.count(f"task 'echo': argument 'value': {message}") == 1
-
-
-@pytest.mark.parametrize(
-    ("kind", "value"),
-    [
-        (list[int], (1, 2)),
-        (Line, {"price": "0.1", "color": "red"}),
-        (dict[UUID, Path], {str(UUID(int=1)): "a"}),
-        (str, UUID(int=1)),
-        (Decimal, 0.1),
-        (dict, {1: float("nan"), "b": b"x", "c": datetime(2030, 1, 1)}),
-        (None, None),
-    ],
-)
-def test_an_argument_may_be_converted_to_its_annotation(kind: object, value: object) -> None:
-    echoing(App(), kind).job(value)
-
-
 def test_a_bad_job_is_dead_at_once_and_the_worker_continues(
     app: App, cluster: Cluster, client: Client, name: str
 ) -> None:
@@ -231,7 +140,7 @@ def test_a_bad_job_is_dead_at_once_and_the_worker_continues(
 def test_an_old_worker_leaves_what_it_does_not_know_to_a_new_one(
     app: App, cluster: Cluster, client: Client, name: str
 ) -> None:
-    new, queue = App(cluster.endpoints), client.queue(name)
+    new, queue = App(cluster.endpoints, queue="tasks"), client.queue(name)
 
     @app.task(queue=name, name="send")
     def old_send(to: str) -> str:
@@ -294,7 +203,7 @@ def test_a_task_knows_its_job(app: App, name: str, is_inline: bool) -> None:
 
 
 def test_registration_rejects_what_cannot_work() -> None:
-    app = App()
+    app = App(queue="tasks")
 
     def send() -> None: ...
 
@@ -558,7 +467,7 @@ def test_a_periodic_task_runs_once_per_period_and_does_not_pile_up(
 
 
 def test_inline_needs_no_server_and_still_converts() -> None:
-    app = App("127.0.0.1:1")
+    app = App("127.0.0.1:1", queue="tasks")
 
     @app.task
     async def double(numbers: tuple[int, ...]) -> list[int]:
@@ -587,7 +496,7 @@ def test_an_app_with_a_lock_follows_the_fixture(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, client: Client, name: str
 ) -> None:
     monkeypatch.setenv("CONCLAVE_ENDPOINTS", "127.0.0.1:1")
-    app, with_endpoints = App(), request.getfixturevalue("app")
+    app, with_endpoints = App(queue="tasks"), request.getfixturevalue("app")
     session = with_endpoints.client.session()
 
     @app.task(queue=name)
@@ -616,7 +525,7 @@ import conclave.tasks, freezegun, signal, sys, time
 
 # A shell starts background jobs with SIGINT ignored.
 signal.signal(signal.SIGINT, signal.default_int_handler)
-app = conclave.tasks.App()
+app = conclave.tasks.App(queue="tasks")
 
 @app.task(queue=sys.argv[1])
 def interrupt() -> str:
@@ -644,7 +553,7 @@ import asyncio, conclave._worker, conclave.tasks, signal, sys, time
 
 # The loop learns of signals through a pipe, which unread wake-ups would fill.
 conclave._worker.SIGNAL_POLL = 0.001
-app = conclave.tasks.App()
+app = conclave.tasks.App(queue="tasks")
 
 @app.task(queue=sys.argv[1])
 async def block() -> None:

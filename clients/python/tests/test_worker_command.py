@@ -19,7 +19,7 @@ APP = """
 import atexit, concurrent.futures, multiprocessing, os, pathlib, signal, sys, time
 import conclave.tasks
 
-app = conclave.tasks.App(ttl=float(os.environ.get("TTL", 30)), timeout=2)
+app = conclave.tasks.App(queue="tasks", ttl=float(os.environ.get("TTL", 30)), timeout=2)
 assert not os.path.exists("broken")
 runs_tasks = "--processes" not in sys.argv or "CONCLAVE_WORKER_PARENT" in os.environ
 if "STUCK" in os.environ and runs_tasks:
@@ -219,7 +219,11 @@ def test_a_worker_waits_for_the_cluster_but_a_drain_does_not(
         ("shop --concurrency 0", APP, "expected a number from 1 to 1000"),
         ("shop --in-order", APP, "--in-order needs --queues"),
         ("shop", "import missing", "No module named 'missing'"),
-        ("shop", "import conclave.tasks; app = conclave.tasks.App()", "the app has no tasks"),
+        (
+            "shop",
+            "import conclave.tasks; app = conclave.tasks.App(queue='q')",
+            "the app has no tasks",
+        ),
         (
             "shop --processes 2",
             APP + "app.task(cron='daily', name='tick')(lambda: 1)",

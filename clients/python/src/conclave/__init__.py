@@ -32,6 +32,7 @@ from ._job_refs import JobStatus
 from ._jobs import BatchOutcome, JobOptions, NewJob, Snooze, Submitted
 from ._keys import Event, KeyValue
 from ._locks import LockSpec
+from ._lost_blocks import despite_loss
 from ._queue_settings import QueueSettings
 from ._queues import BatchProgress, QueueStats
 from ._searches import JobConditions, JobInfo, Matches
@@ -122,5 +123,6 @@ __all__ = [
     "aio",
     "connect",
     "deadline",
+    "despite_loss",
     "postgres",
 ]

@@ -107,7 +107,7 @@ class Held(Blocking[H]):
     """A granted lock or leadership. Pass `token` to the resource that it protects.
 
     As a context manager it is released at the end of the block. It raises `LockLost` at the
-    beginning if it is no longer held, and at the end if it was lost meanwhile.
+    beginning if it is no longer held. See `Contention` for a loss during the block.
     """
 
     def __init__(self, inner: H) -> None:
@@ -190,8 +190,8 @@ class Slot(Leadership):
 class Contention(Generic[T]):
     """A request for a lock or leadership. Reusable, and safe to share between threads.
 
-    As a context manager it releases at the end of the block, and raises `LockLost` there if the
-    grant was lost meanwhile.
+    As a context manager it releases at the end of the block. After a loss, that raises `LockLost`,
+    and so do this client's writes inside the block, except within `despite_loss`.
     """
 
     def __init__(self, inner: aio.Contention[H], wrap: Callable[[H], T]) -> None:
@@ -337,7 +337,10 @@ class Slots(Blocking[aio.Slots]):
 
 
 class Job(Blocking[aio.Job], JobFields):
-    """A claimed job. Reports raise `ClaimLost` or `SessionLost` if the claim has ended."""
+    """A claimed job. Reports raise `ClaimLost` or `SessionLost` if the claim has ended.
+
+    Report a job from `Queue.take` even then, since the next one of its group waits for that.
+    """
 
     def __init__(self, inner: aio.Job) -> None:
         Blocking.__init__(self, inner)
@@ -386,6 +389,7 @@ class JobRef(Blocking[aio.JobRef]):
 
     status = blocking(aio.JobRef.status)
     result = blocking(aio.JobRef.result)
+    wait = blocking(aio.JobRef.wait)
     cancel = blocking(aio.JobRef.cancel)
 
     def __repr__(self) -> str:
@@ -435,8 +439,9 @@ class Queue(Blocking[aio.Queue]):
 
         Returning completes the job, and any exception fails it. Bytes or text become the result,
         and other values do as JSON. Threads cannot be interrupted, so a long handler should check
-        `job.stop_reason`. After `stop_timeout` that is set, and this returns within 2 seconds, even
-        without a server. Each of those jobs is given back once its handler has ended.
+        `job.stop_reason`. Once that is set, the handler's waits, as for a lock, raise `ClaimLost`.
+        After `stop_timeout` it is set for all, and this returns within 2 seconds, even without a
+        server. Each of those jobs is given back once its handler has ended.
         """
         _work(self._inner._engine, [self._inner.name], handler, concurrency, stop, stop_timeout)
 

@@ -14,16 +14,19 @@ import functools
 import sys
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Generic, TypeVar, cast
+
+from ._cancellation import Cancellation
 
 Exit = TypeVar("Exit", bound=Callable[..., object])
 T = TypeVar("T")
 
 _latest = threading.local()
 # The blocks that were entered in this context, outermost first. Some may have ended.
-_entered: ContextVar[tuple["Block[Any]", ...]] = ContextVar("conclave.blocks", default=())
+entered: ContextVar[tuple["Block[Any]", ...]] = ContextVar("conclave.blocks", default=())
 
 
 class Block(Generic[T]):
@@ -34,6 +37,7 @@ class Block(Generic[T]):
     runner = 0
     is_paired = False
     watcher: object = None
+    cancellation: Cancellation | None = None
 
 
 class _PairedExit:
@@ -72,7 +76,19 @@ def enclosing(runner: int) -> list[Any]:
 
     One that merely inherits the context does not keep the block from ending.
     """
-    return [value for it in _entered.get() if it.runner == runner and (value := it.value)]
+    return [value for it in entered.get() if it.runner == runner and (value := it.value)]
+
+
+@contextmanager
+def inside(value: object, cancellation: Cancellation | None = None) -> Iterator[None]:
+    """A block without a manager or a runner, around the function of a thread or task."""
+    block: Block[object] = Block()
+    block.value, block.cancellation = value, cancellation
+    entered.set((*entered.get(), block))
+    try:
+        yield
+    finally:
+        block.value = None
 
 
 class Blocks(Generic[T]):
@@ -85,12 +101,14 @@ class Blocks(Generic[T]):
 
     def add(self, block: Block[T], runner: int) -> None:
         self._open[block], block.runner = None, runner
-        _entered.set((*[it for it in _entered.get() if it.value], block))
+        entered.set((*[it for it in entered.get() if it.value], block))
 
     def remove(self, block: Block[T]) -> T | None:
         """Returns the value, unless the block was removed before."""
         self._open.pop(block, None)
-        value, block.value, block.watcher = block.value, None, None
+        if block.cancellation:
+            block.cancellation.end()
+        value, block.value, block.watcher, block.cancellation = block.value, None, None, None
         return value
 
     def ending(self, block: Block[T]) -> list[Block[T]]:
@@ -104,7 +122,7 @@ class Blocks(Generic[T]):
         with self._matching:
             blocks = list(self._open)
             blocks = [it for it in blocks if not it.is_paired] or blocks
-            ending = [it for it in _entered.get() if it in blocks][-1:]
+            ending = [it for it in entered.get() if it in blocks][-1:]
             self._unmatched += not ending
             if self._unmatched + len(ending) >= len(blocks):
                 ending, self._unmatched = blocks, 0

@@ -7,7 +7,7 @@ from typing import Self, Unpack
 from . import _spans
 from ._counting import Barrier, Counter, Sequence
 from ._elections import Election
-from ._engine import Engine, Link, Remote, brief, remote
+from ._engine import Engine, Link, Remote, brief, remote, writing
 from ._grants import Contention
 from ._jobs import Job, NewJob, Submitted
 from ._keys import Keys
@@ -173,6 +173,7 @@ class Client(Remote):
             return await self._put_jobs(put, guard)
 
     @brief
+    @writing
     async def _put_jobs(self, put: _spans.Put, guard: Fence | None) -> list[Submitted]:
         return await put_jobs(self._engine, put, guard)
 
@@ -206,6 +207,7 @@ class Client(Remote):
         return bool((await self._engine.transport.call("/v1/lock/check", body))["held"])
 
     @brief
+    @writing
     async def force_release(self, name: str, reason: str, *, token: int = 0) -> None:
         """Takes a lock or leadership from its holder. With several holders, give a `token`."""
         body = {"name": name, "reason": reason, "token": token}

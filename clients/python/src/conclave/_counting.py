@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from ._engine import Link, Remote, brief, remote
+from ._engine import Link, Remote, brief, remote, writing
 from ._wire import Data, Fence, Seconds, decode, encode, encode_guard, millis, present, seconds
 
 
@@ -20,6 +20,7 @@ class Counter(Remote):
         return int(response.get("value", 0))
 
     @brief
+    @writing
     async def add(
         self,
         amount: int = 1,
@@ -39,6 +40,7 @@ class Counter(Remote):
         return int((await session.execute("/v1/counter/add", body))["value"])
 
     @brief
+    @writing
     async def set(
         self, value: int, *, expected: int | None = None, guard: Fence | None = None
     ) -> None:
@@ -60,6 +62,7 @@ class Counter(Remote):
         return int(response["value"])
 
     @brief
+    @writing
     async def delete(self, *, guard: Fence | None = None) -> int:
         """Deletes the counter, and returns its last value."""
         body = present(name=self.name, guard=encode_guard(guard))
@@ -83,6 +86,7 @@ class Barrier(Remote):
         self.name, self.parties = name, parties
 
     @remote
+    @writing
     async def wait(self, *, wait: Seconds | None = None, party: str | None = None) -> Passage:
         """Waits for all parties. One that times out or is interrupted leaves.
 
@@ -116,6 +120,7 @@ class Sequence(Remote):
         self.name = name
 
     @brief
+    @writing
     async def next(
         self, value: Data = b"", *, ephemeral: bool = False, guard: Fence | None = None
     ) -> SequenceKey:
@@ -127,6 +132,7 @@ class Sequence(Remote):
         return SequenceKey(int(response["number"]), decode(response["key"]))
 
     @brief
+    @writing
     async def forget(self) -> None:
         """Restarts the numbering. The keys remain."""
         await self._engine.transport.call("/v1/keys/forget", {"name": self.name}, idempotent=False)

@@ -9,12 +9,12 @@ from typing import Any, Protocol
 from . import _blocking
 from ._caller_thread import CallerThread
 from ._deadlines import no_deadline
-from ._draining import Drain, Drained
+from ._draining import Drain, Drained, Relay
 from ._handlers import BlockingHandlers, Handlers, TaskHandlers, ThreadHandlers, check_handler
 from ._queues import Queue
 from ._serving import Workload
 from ._test_clusters import check_drainable
-from ._test_relay import TestRelay
+from ._test_relay import TestRelay, on_django_thread
 from ._wire import invalid
 
 Handler = Callable[[Any], Any]
@@ -36,6 +36,7 @@ def drain(
     queues: str | Sequence[str] | None = None,
     max_attempts: int = 1000,
     outbox: object | None = None,
+    allow_real_cluster: bool = False,
 ) -> Drained:
     """Runs jobs one at a time, without their delays and backoffs, until none is left that can run.
 
@@ -49,17 +50,23 @@ def drain(
     A group's pause, as after `Snooze(60, group=True)`, is skipped like a delay. Jobs remain if they
     are blocked, if their queue or group is paused until a resume, or if a rate or concurrency
     withholds them for 2 seconds. Raises `RuntimeError` rather than exceed `max_attempts` in all.
-    While a test cluster is the default, it also does so for a client of no test cluster.
+
+    It also raises that unless the server is a `conclave dev` without `--data-dir`, as those of the
+    fixtures are, and for a client of another server while a test cluster is the default. With
+    `allow_real_cluster`, it runs the jobs of any cluster.
 
     `outbox` is a connection as for `conclave.postgres.enqueue`, whose role owns the schema. Before
     each job, the drain then moves all rows that it sees there into the cluster, in place of a
     relay. That includes the rows of its open transaction, which stays open. Django's backend with
-    the option `database` needs no such argument.
+    the option `database` needs no such argument. Without that option, the drain enqueues the tasks
+    that wait for the test's transaction to commit.
     """
     if asyncio._get_running_loop():
         raise RuntimeError("in an async test, use `await conclave.testing.adrain(...)`")
     caller = CallerThread()
-    return caller.run(_drain(source, handler, queues, max_attempts, outbox, caller))
+    return caller.run(
+        _drain(source, handler, queues, max_attempts, outbox, allow_real_cluster, caller)
+    )
 
 
 async def adrain(
@@ -69,6 +76,7 @@ async def adrain(
     queues: str | Sequence[str] | None = None,
     max_attempts: int = 1000,
     outbox: object | None = None,
+    allow_real_cluster: bool = False,
 ) -> Drained:
     """`drain` for an async test.
 
@@ -76,7 +84,7 @@ async def adrain(
     do. Blocking tasks, and the handler of a blocking queue, run in threads. So do all of Django's
     tasks, which are thus outside the transaction of a `TestCase`. `outbox` may be async.
     """
-    return await _drain(source, handler, queues, max_attempts, outbox, caller=None)
+    return await _drain(source, handler, queues, max_attempts, outbox, allow_real_cluster, None)
 
 
 async def _drain(
@@ -85,9 +93,11 @@ async def _drain(
     queues: str | Sequence[str] | None,
     max_attempts: int,
     outbox: object | None,
+    allow_real_cluster: bool,
     caller: CallerThread | None,
 ) -> Drained:
     blocking: BlockingHandlers = caller.handlers if caller else ThreadHandlers
+    put_pending = None
     with no_deadline():
         if isinstance(source, _blocking.Queue | Queue) and handler is not None and queues is None:
             served, handlers = _of_queue(source, handler, blocking)
@@ -96,13 +106,19 @@ async def _drain(
             served = list(map(workload.client.queue, dict.fromkeys(workload.queues)))
             handlers = partial(workload.handlers, blocking)
             outbox = workload.outbox if outbox is None else outbox
+            put_pending = workload.put_pending
         else:
             raise TypeError("give a queue and its handler, or an app and optionally its queues")
         if not served:
             raise invalid("a drain needs at least one queue")
-        check_drainable(served[0]._engine.settings.urls)
-        relay = None if outbox is None else TestRelay(outbox, served[0], caller)
-        return await Drain(served, max_attempts).run(handlers, relay)
+        relays: list[Relay] = []
+        if outbox is not None:
+            relays.append(TestRelay(outbox, served[0], caller).move)
+        if put_pending:
+            relays.append(partial(on_django_thread, put_pending, caller))
+        if not allow_real_cluster:
+            await check_drainable(served[0]._engine)
+        return await Drain(served, max_attempts).run(handlers, relays)
 
 
 def _of_queue(

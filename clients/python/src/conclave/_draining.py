@@ -15,7 +15,6 @@ from ._handlers import Handlers
 from ._jobs import Job
 from ._queues import Queue
 from ._searches import Search
-from ._test_relay import TestRelay
 from ._wire import Json
 from ._worker import GRACE, Worker
 from .errors import Error
@@ -37,6 +36,8 @@ class Drained:
     """Unfinished jobs that could not run, such as blocked ones. Dead jobs do not count."""
 
 
+# Moves jobs that wait outside the cluster into it.
+Relay = Callable[[], Awaitable[object]]
 # A job's number, or a queue and one of its groups.
 Subject = int | tuple[str, str]
 
@@ -62,11 +63,11 @@ class Drain:
         # For each waiting job or group, `_skipped_ms` when its wait began.
         self._postponed_at: dict[Subject, int] = {}
 
-    async def run(self, new_handlers: Callable[[], Handlers], relay: TestRelay | None) -> Drained:
-        if relay is None:
-            await self._work(new_handlers())
+    async def run(self, new_handlers: Callable[[], Handlers], relays: list[Relay]) -> Drained:
+        if relays:
+            await self._work_with_relays(new_handlers, relays)
         else:
-            await self._work_with_relay(new_handlers, relay)
+            await self._work(new_handlers())
         stats = [await queue.stats() for queue in self._queues]
         return Drained(
             completed=sum(job._is_completed for job in self._attempts),
@@ -77,12 +78,13 @@ class Drain:
             ),
         )
 
-    async def _work_with_relay(
-        self, new_handlers: Callable[[], Handlers], relay: TestRelay
+    async def _work_with_relays(
+        self, new_handlers: Callable[[], Handlers], relays: list[Relay]
     ) -> None:
-        """Any job may add rows to the outbox, so the relay has a turn after each."""
+        """Any job may enqueue others, so the relays have a turn after each."""
         for attempts in itertools.count(1):
-            await relay.move()
+            for relay in relays:
+                await relay()
             await self._work(new_handlers(), until=attempts)
             if len(self._attempts) < attempts:
                 return

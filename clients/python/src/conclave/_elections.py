@@ -1,14 +1,16 @@
 """Leader election."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from ._clock import sleep
 from ._deadlines import no_deadline
-from ._engine import Link, Remote, brief, remote
+from ._engine import Link, Remote, brief, remote, writing
 from ._grants import Contention, Held
 from ._handlers import check_handler, check_ran
+from ._holdings import RELEASED
 from ._streams import Emit, Stream
 from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, log, until, wait_for
 from ._wire import Data, Json, Seconds, decode, encode, invalid, millis, present, seconds
@@ -59,7 +61,15 @@ class Leadership(Held):
     async def _wait_stepping_down(self, timeout: Seconds | None) -> None:
         await wait_for(self._holding.stepping_down, seconds(timeout, "wait_stepping_down: timeout"))
 
+    async def _wait_released(self) -> None:
+        """Never ends after a loss, which cancels the block of the leadership."""
+        with suppress(Error):
+            await self.wait_lost()
+        if self.lost != RELEASED:
+            await asyncio.Event().wait()
+
     @brief
+    @writing
     async def proclaim(self, value: Data) -> None:
         """Publishes a new value to observers. Raises `LockLost` if the term is over."""
         body = self._identity | {"value": encode(value)}
@@ -180,7 +190,7 @@ class Election(Remote):
                 with no_deadline():
                     async with candidacy as leadership:
                         with candidacy.serving(leadership), suppress(Interrupted):
-                            async with until(leadership.wait_lost):
+                            async with until(leadership._wait_released):
                                 check_ran(await serve(leadership))
                         was_asked = leadership._holding.was_asked
                 if not was_asked:
@@ -190,6 +200,7 @@ class Election(Remote):
                     raise
 
     @remote
+    @writing
     async def transfer(self, to: Data | None = None, within: Seconds | None = None) -> Leader:
         """Asks the leader to step down, and returns its successor once that leads.
 

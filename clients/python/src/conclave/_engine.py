@@ -25,10 +25,12 @@ from ._combiner import Combiners
 from ._deadlines import current_deadline, no_deadline
 from ._direct import Direct
 from ._loop import Loop
+from ._lost_blocks import check_writable
 from ._obstacles import Obstacles
 from ._requests import to_engine, unapplied
 from ._session import Session
 from ._settings import Settings
+from ._stopped_waits import leave_to_cancellation
 from ._tasks import SIGNAL_POLL, STOP_POLL, Tasks, log, warn_soon
 from ._threads import NativeThread, from_any_thread
 from ._timestamps import Timestamps
@@ -298,6 +300,7 @@ class _Call(Generic[T]):
         self.task: asyncio.Task[T] | None = None
         self._engine, self._work, self._wake = engine, work, wake
         self._deadline = current_deadline.get()
+        self._caller_loop = asyncio.get_running_loop() if wake else None
         self._is_done = self._is_abandoned = False
         # Ctrl-C can corrupt a Future or an Event, whose locking is written in Python.
         self._pending = threading.Lock()
@@ -332,6 +335,8 @@ class _Call(Generic[T]):
 
     def _begin(self) -> None:
         work = self._work
+        if self._caller_loop:
+            leave_to_cancellation(self._caller_loop)
         if self._deadline < math.inf:
             work = self._engine.transport.within(self._deadline, work)
         self.task = self._engine.loop.create_task(work)
@@ -473,6 +478,17 @@ def brief(method: Method) -> Method:
     call = remote(method)
     vars(call)["_on_any_thread"] = method
     return call
+
+
+def writing(method: Method) -> Method:
+    """Makes a method fail inside the block of a lost grant. Goes below `remote` or `brief`."""
+
+    @functools.wraps(method)
+    async def call(self: Remote, /, *args: object, **kwargs: object) -> object:
+        check_writable(self._engine.settings)
+        return await method(self, *args, **kwargs)
+
+    return cast(Method, call)
 
 
 def run_blocking(

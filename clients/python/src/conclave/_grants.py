@@ -10,11 +10,14 @@ from typing import Any, ClassVar, Generic, Self, TypeVar
 from weakref import ref
 
 from ._blocks import Block, Blocks, begin, enclosing, paired
+from ._cancellation import Cancellation
 from ._decorators import within_async
 from ._engine import Engine, Link, Remote, Resource, remote
 from ._holdings import RELEASED
 from ._losses import OnLost
+from ._lost_blocks import check_writable
 from ._session import Session
+from ._settings import Settings
 from ._tasks import wait_for
 from ._wire import Json, Seconds, millis, revision_of, seconds
 from .errors import DeadlineExceeded, Error, LockLost, Loss, PermissionDenied, SessionLost
@@ -27,7 +30,7 @@ class Held(Resource):
     """A granted lock or leadership. Pass `token` to the resource that it protects.
 
     As a context manager it is released at the end of the block. It raises `LockLost` at the
-    beginning if it is no longer held, and at the end if it was lost meanwhile.
+    beginning if it is no longer held. See `Contention` for a loss during the block.
     """
 
     _SERVICE: ClassVar[str]
@@ -84,7 +87,8 @@ class Held(Resource):
         await asyncio.shield(self._start_release())
 
     async def __aenter__(self) -> Self:
-        self._enter(begin(self), id(asyncio.current_task()))
+        self._enter(block := begin(self), id(asyncio.current_task()))
+        self._cancel_at_loss(block)
         return self
 
     @paired
@@ -107,6 +111,18 @@ class Held(Resource):
             self._blocks.drop(block)
             raise
 
+    def _cancel_at_loss(self, block: Block[Any]) -> None:
+        if task := asyncio.current_task():
+            block.cancellation = Cancellation(task)
+            self._holding.on_lost.add_async(block.cancellation.request, None)
+
+    def _check_writable(self, client: Settings) -> None:
+        # A forked child has not lost its parent's grant.
+        loss = None if self._is_inherited else self._real_loss
+        if loss and client is self._engine.settings:
+            advice = "so its block cannot write; to record that, use `with conclave.despite_loss()`"
+            raise self._error(loss, f", {advice}")
+
     def _release_blocking(self) -> None:
         self._engine.block(self.release())
 
@@ -121,10 +137,10 @@ class Held(Resource):
         return self._releasing
 
     async def _release(self, loss: Loss | None) -> None:
-        # A lost grant is released too: that ends its lock-delay and frees the rest of a set.
+        # A lost grant is released too: its successor waits for that, as may the rest of a set.
         try:
             if (await self._send_release(self._release_body())).get("lost"):
-                loss = loss or Loss("key_deleted")
+                loss = loss or await self._session.loss_of(self.token)
         except (LockLost, PermissionDenied) as error:
             # A session needs no permission to release what it holds.
             forced = error.metadata.get("forced")
@@ -147,9 +163,9 @@ class Held(Resource):
     def _release_body(self) -> Json:
         return self._identity
 
-    def _error(self, loss: Loss) -> LockLost:
+    def _error(self, loss: Loss, rest: str = "") -> LockLost:
         metadata = {"loss": loss.reason, "detail": loss.detail}
-        message = f"{self.name!r} is no longer held: {self._session.explain(loss)}"
+        message = f"{self.name!r} is no longer held: {self._session.explain(loss)}{rest}"
         return LockLost(message, "NOT_HOLDER", False, metadata)
 
 
@@ -161,19 +177,25 @@ class GrantBlocks(Blocks[H]):
     """Blocks that release their grant at the end."""
 
     async def leave(self, block: Block[H], kind: type[BaseException] | None) -> None:
-        with self._leaving(block, kind) as grants:
+        """Turns the cancellation that a loss has caused into `LockLost`."""
+        blocks = self.ending(block)
+        lost = [it.value for it in blocks if it.cancellation and it.cancellation.end()]
+        with self._leaving(blocks, kind) as grants:
             for held in grants:
                 await held.release()
+        if kind is asyncio.CancelledError and lost and lost[0]:
+            lost[0].check()
 
     def leave_blocking(self, block: Block[H], kind: type[BaseException] | None) -> None:
-        with self._leaving(block, kind) as grants:
+        with self._leaving(self.ending(block), kind) as grants:
             for held in grants:
                 held._release_blocking()
 
     @contextmanager
-    def _leaving(self, block: Block[H], kind: type[BaseException] | None) -> Iterator[list[H]]:
+    def _leaving(
+        self, blocks: list[Block[H]], kind: type[BaseException] | None
+    ) -> Iterator[list[H]]:
         """Yields the grants to release. Any that remain are released in the background."""
-        blocks = self.ending(block)
         try:
             yield [it.value for it in blocks if it.value and not it.value._is_inherited]
         except DeadlineExceeded:
@@ -197,8 +219,8 @@ class GrantBlocks(Blocks[H]):
 class Contention(Remote, Generic[H]):
     """A request for a lock or leadership. Reusable, and safe to share between threads and tasks.
 
-    As a context manager it releases at the end of the block, and raises `LockLost` there if the
-    grant was lost meanwhile.
+    As a context manager it releases at the end of the block. A loss cancels the block, which then
+    raises `LockLost`. So do this client's writes inside it, except within `despite_loss`.
     """
 
     def __init__(
@@ -231,6 +253,7 @@ class Contention(Remote, Generic[H]):
     @remote
     async def _acquire(self, owner: str, outer: list[Held]) -> H:
         """`outer` has the grants that the caller cannot release while it waits."""
+        check_writable(self._engine.settings)
         session, service = await self._engine.session(), self._kind._SERVICE
         contender = {"name": self._name, "owner": owner}
 
@@ -264,6 +287,7 @@ class Contention(Remote, Generic[H]):
         block = begin(self)
         held = block.value = await self.acquire()
         self._blocks.add(block, id(asyncio.current_task()))
+        held._cancel_at_loss(block)
         return held
 
     @paired

@@ -15,8 +15,10 @@ from contextlib import suppress
 from typing import NamedTuple, Protocol
 
 from . import _spans
+from ._blocks import entered
 from ._error_text import explain
 from ._jobs import GivenBack, Job, Snooze
+from ._stopped_waits import Handling, Stopped
 from ._task_format import UnknownName, unknown_delay
 from ._tasks import log
 from ._threads import Callback, Threads
@@ -74,14 +76,17 @@ def check_ran(result: object) -> None:
 
 
 class ThreadHandlers:
+    """Like async handlers, these are inside the blocks in which this was created."""
+
     def __init__(self, handler: Callable[[Job], object]) -> None:
         self._handler, self._threads = handler, Threads("conclave-worker")
-        self._outcomes = _Outcomes()
+        self._outcomes, self._blocks = _Outcomes(), entered.get()
 
     def start(self, job: Job, report: Report) -> None:
         def run() -> Callback:
+            entered.set(self._blocks)
             try:
-                with _spans.tracing.attempt(job):
+                with _spans.tracing.attempt(job), Handling(job):
                     outcome = self._outcomes.returned(job, _call(self._handler, job))
             except BaseException as error:
                 outcome = self._outcomes.raised(job, error)
@@ -129,7 +134,7 @@ class TaskHandlers:
         async def run() -> None:
             nonlocal outcome
             try:
-                with _spans.tracing.attempt(job):
+                with _spans.tracing.attempt(job), Handling(job, self._loop):
                     outcome = self._outcomes.returned(job, await _acall(self._handler, job))
             except (asyncio.CancelledError, GeneratorExit):
                 raise
@@ -220,7 +225,7 @@ class _Outcomes:
                 log.error("%s is dead: %r", repr(job), str(error), exc_info=error.__cause__)
             elif isinstance(error, UnknownName):
                 log.warning("%s failed: %r", repr(job), str(error))
-            elif not isinstance(error, GivenBack):
+            elif not isinstance(error, GivenBack | Stopped):
                 log.warning("%s failed", repr(job), exc_info=error)
         if isinstance(error, UnknownName):
             return Outcome(error=explain(error), retry_delay=unknown_delay(job.attempt))

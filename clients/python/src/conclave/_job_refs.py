@@ -9,19 +9,24 @@ a job never changes its queue.
 
 import math
 import operator
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from ._clock import now
-from ._engine import Remote, brief, remote
+from ._engine import Remote, brief, remote, writing
 from ._groups import GroupInfo
 from ._job_state import no_result, state_of
-from ._wire import Json, Seconds, millis, seconds
-from .errors import Error, PermissionDenied
+from ._stopped_waits import until_stopped
+from ._transport import SILENCE_MAX
+from ._wire import Json, Seconds, decode, millis, seconds
+from .errors import Error, PermissionDenied, WaitTimeout
 
 if TYPE_CHECKING:
     from ._queues import Queue
+
+BODY_START = 1024
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -57,9 +62,12 @@ class JobRef(Remote):
     A job that is done or cancelled is gone at once, unless it has `keep_result`.
     """
 
-    def __init__(self, queue: "Queue", number: int) -> None:
+    def __init__(
+        self, queue: "Queue", number: int, may_be_own: Callable[[Json], bool] | None = None
+    ) -> None:
+        """`may_be_own` further restricts the jobs, by their info with the start of the body."""
         super().__init__(queue._source)
-        self._queue = queue
+        self._queue, self._may_be_own = queue, may_be_own
         self.number = operator.index(number)
 
     @brief
@@ -74,14 +82,18 @@ class JobRef(Remote):
 
         Raises `JobFailed` if it has none or is gone, and `WaitTimeout` after `wait` seconds.
         """
-        millis(wait, "result: wait or timeout")
-        limit, began = seconds(wait), now()
-        # As in the wait itself, an outage ends this call only once `wait` has passed.
-        patience = math.inf if limit is None else max(limit, self._engine.settings.timeout)
-        if not await self._show(patience):
-            raise no_result(self.number, "NOT_FOUND")
-        left = None if limit is None else max(limit - (now() - began), 0)
-        return await self._queue.result(self.number, wait=left)
+        done = await self._wait(wait, "result: wait or timeout")
+        if done.get("result_not_kept"):
+            advice = "put it with keep_result=SECONDS, or call job.wait() if you need no result"
+            raise no_result(self.number, "RESULT_DROPPED", f"not kept; {advice}")
+        if done["result_dropped"]:
+            raise no_result(self.number, "RESULT_DROPPED")
+        return decode(done["result"])
+
+    @remote
+    async def wait(self, wait: Seconds | None = None) -> None:
+        """Waits until the job is done. Fails like `result`, except that it needs no result."""
+        await self._wait(wait, "job.wait: wait")
 
     @brief
     async def cancel(self) -> bool:
@@ -89,20 +101,60 @@ class JobRef(Remote):
 
         A job that is done keeps its key and its result.
         """
-        return await self._show() is not None and await self._queue._cancel(self.number)
+        return await self._cancel()
 
     def __repr__(self) -> str:
         return f"<JobRef {self.number} of {self._queue.name!r}>"
+
+    @writing
+    async def _cancel(self) -> bool:
+        if await self._show() is None:
+            return False
+        body = {"numbers": [self.number]}
+        response = await self._engine.transport.call("/v1/queue/cancel", body, idempotent=False)
+        return bool(response["numbers"])
+
+    async def _wait(self, wait: Seconds | None, option: str) -> Json:
+        """The cluster's response once the job is done."""
+        millis(wait, option)
+        limit, began = seconds(wait), now()
+        # As in the wait itself, an outage ends this call only once `wait` has passed.
+        patience = math.inf if limit is None else max(limit, self._engine.settings.timeout)
+        showing = self._show(patience)
+        if not await (showing if limit == 0 else until_stopped(showing)):
+            raise no_result(self.number, "NOT_FOUND")
+        left = None if limit is None else max(limit - (now() - began), 0)
+        job = await self._engine.waits.run(self._call_wait, left, subject=f"job {self.number}")
+        if job["outcome"] != "DONE":
+            raise no_result(self.number, job["outcome"], job["error"])
+        return job
+
+    async def _call_wait(self, wait: float | None) -> Json:
+        transport, end = self._engine.transport, now() + (math.inf if wait is None else wait)
+
+        def request() -> Json:
+            left = min(max(end - now(), 0), SILENCE_MAX - 5)
+            return {"number": self.number, "wait_ms": millis(left)}
+
+        while True:
+            retry_timeout = max(end - now(), 0) + transport.settings.timeout
+            path = "/v1/queue/wait"
+            job = await transport.call(path, request, waits=wait != 0, retry_timeout=retry_timeout)
+            if job["outcome"] != "PENDING":
+                return job
+            if now() >= end:
+                raise WaitTimeout(f"job {self.number} is not finished", "WAIT_TIMED_OUT")
 
     async def _show(self, retry_timeout: float | None = None) -> Json | None:
         # Zero would ask for a list of jobs.
         if not 0 < self.number < 2**64:
             return None
-        body = {"number": str(self.number), "body_bytes_max": 1}
+        body = {"number": str(self.number), "body_bytes_max": BODY_START if self._may_be_own else 1}
         try:
             response = await self._engine.call("/v1/queue/show", body, retry_timeout)
         except Error as error:
             if isinstance(error, PermissionDenied) or error.reason == "NOT_FOUND":
                 return None
             raise
-        return next((it for it in response["jobs"] if it["job"]["queue"] == self._queue.name), None)
+        own = (it for it in response["jobs"] if it["job"]["queue"] == self._queue.name)
+        return next(filter(self._may_be_own, own), None)

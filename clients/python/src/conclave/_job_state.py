@@ -37,6 +37,6 @@ def no_result(number: int, reason: str, error: str = "") -> JobFailed:
     why = {
         "DEAD": f"is dead: {error}",
         "CANCELLED": "was cancelled",
-        "RESULT_DROPPED": "is done, but its result was dropped",
-    }.get(reason, "does not exist, or is finished and was put without keep_result")
+        "RESULT_DROPPED": f"is done, but its result was {error or 'dropped'}",
+    }.get(reason, "does not exist in this queue, or is finished and was put without keep_result")
     return JobFailed(f"job {number} {why}", reason)

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, TypedDict, Unpack
@@ -22,13 +23,15 @@ from ._wire import (
     Json,
     Seconds,
     decode,
+    delay_millis,
+    due_millis,
     encode,
     encode_guard,
+    invalid,
     millis,
     present,
     seconds,
     to_bytes,
-    unix_millis,
 )
 from .errors import ClaimLost, Error, PermissionDenied, QueueFull
 
@@ -67,7 +70,7 @@ def _snooze_delay(delay: Seconds, option: str) -> float:
     # Not zero, which only gives a job back, and is not counted as a snooze.
     if isinstance(delay, int | float | timedelta) and seconds(delay) < 0:
         return 0.001
-    millis(delay, option)
+    delay_millis(delay, option)
     return seconds(delay)
 
 
@@ -76,7 +79,8 @@ class JobOptions(TypedDict, total=False):
 
     `delay`, `due` and `priority` say when it runs, and `attempts` and `attempt_timeout` limit its
     runs. Jobs of one `group` start in order. A `key` drops duplicates, or with `replace` keeps the
-    latest. A job with `after` waits for all jobs that have that `batch`.
+    latest. A job with `after` waits for all jobs that have that `batch`. A group, key or batch is
+    None if there is none, and must not be empty.
     """
 
     headers: Mapping[str, str]
@@ -84,53 +88,69 @@ class JobOptions(TypedDict, total=False):
     priority: int
     """Highest first."""
     delay: Seconds
+    """At most 20 years."""
     due: datetime
-    group: str
-    """Jobs in a group start in order, by default one at a time."""
-    key: str
-    """While a job with this key is unfinished, no other is enqueued."""
+    """It must have a time zone."""
+    group: str | None
+    """Jobs in a group start in order, by default one at a time, and a dead one halts the rest."""
+    key: str | None
+    """While a job with this key is unfinished, no other is enqueued.
+
+    If a dead job holds it, the put fails with the reason `KEY_OF_DEAD_JOB` unless it has `replace`.
+    """
     keep_key: Seconds
     attempt_timeout: Seconds
     keep_result: Seconds
     """How long `Queue.result` can read the result; by default the queue's setting."""
-    batch: str
+    batch: str | None
     """Adds the job to a batch, which may span queues. Not with `key`, and not in a schedule."""
     after: str | Iterable[str]
     """Holds the job until these batches, at most 16, have no unfinished job.
 
-    An empty batch is finished, so enqueue this job last or in the same call. Raises
-    `DependencyCycle` if jobs could wait for each other. Not with `group`, and not in a schedule.
+    Enqueue this job last or in the same call, since a batch without jobs fails with the reason
+    `UNKNOWN_BATCH`. It is dead if jobs of a batch were cancelled. Raises `DependencyCycle` if jobs
+    could wait for each other. Not with `group`, and not in a schedule.
     """
+    allow_empty: bool
+    """A batch in `after` that never had a job counts as finished, as for a list without items."""
     even_if_failed: bool
-    """Dead jobs of the batches in `after` count as finished. `Job.awaited` tells how many died."""
+    """It also runs if jobs of the batches in `after` are dead or cancelled; see `Job.awaited`."""
     replace: bool
     """The job with this `key` gets the new body, headers, delay and options, and new attempts.
 
-    It keeps its number, group and priority, and its key even when it is dead. If it is claimed, it
-    runs again however that claim ends. Not with `after`.
+    It keeps its number and priority, and its key even when it is dead. If it is claimed, it runs
+    again however that claim ends. Not with another group than it has, and not with `after`.
     """
     attempts: int
     """The limit of attempts; by default the queue's setting."""
 
 
-def _names(batches: str | Iterable[str]) -> list[str] | None:
-    return ([batches] if isinstance(batches, str) else list(batches or ())) or None
+def _name(option: str, name: str | None) -> str | None:
+    # The cluster would take an unset variable for a job without order, deduplication or batch.
+    if name == "":
+        raise invalid(f"the job's {option} is empty; for none, write {option}=None")
+    return name
+
+
+def _batches(after: str | Iterable[str] | None) -> list[str | None] | None:
+    names = [after] if isinstance(after, str) else after or ()
+    return [_name("after", it) for it in names] or None
 
 
 # Each option's field and encoding. None is omitted.
 _FIELDS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "headers": ("headers", dict),
     "priority": ("priority", lambda it: it),
-    "delay": ("delay_ms", lambda it: millis(it, "job: delay")),
-    "due": ("due_ms", unix_millis),
-    "group": ("group", lambda it: it),
-    "key": ("key", lambda it: it),
+    "delay": ("delay_ms", lambda it: delay_millis(it, "job: delay")),
+    "due": ("due_ms", due_millis),
+    "group": ("group", lambda it: _name("group", it)),
+    "key": ("key", lambda it: _name("key", it)),
     "keep_key": ("key_kept_ms", lambda it: millis(it, "job: keep_key")),
     "attempt_timeout": ("attempt_timeout_ms", lambda it: millis(it, "job: attempt_timeout")),
     "keep_result": ("result_kept_ms", lambda it: millis(it, "job: keep_result")),
+    "batch": ("batch", lambda it: _name("batch", it)),
     # So are these defaults, since the outbox rejects the fields that it lacks.
-    "batch": ("batch", lambda it: it or None),
-    "after": ("after", _names),
+    "after": ("after", _batches),
     "even_if_failed": ("even_if_failed", lambda it: it or None),
     "replace": ("replace", lambda it: it or None),
     "attempts": ("attempts_max", lambda it: it or None),
@@ -141,6 +161,9 @@ class NewJob:
     """A job to enqueue atomically with others, or with the completion of another."""
 
     def __init__(self, queue: str, body: Data, **options: Unpack[JobOptions]) -> None:
+        allows_empty = options.pop("allow_empty", False)
+        if allows_empty and options.get("after") is None:
+            raise invalid("allow_empty needs after")
         if not options.keys() <= _FIELDS.keys():
             raise TypeError(f"unknown job options: {', '.join(sorted(options.keys() - _FIELDS))}")
         self._encoded: Json = {"queue": queue, "body": encode(body), "headers": {}}
@@ -148,6 +171,8 @@ class NewJob:
             field, encode_value = _FIELDS[option]
             if (encoded := encode_value(value)) is not None:
                 self._encoded[field] = encoded
+        if "after" in self._encoded and not allows_empty:
+            self._encoded["reject_unknown_batches"] = True
 
 
 class Submitted(NamedTuple):
@@ -181,8 +206,8 @@ class JobFields:
     """The content of a claimed job. `attempt` counts from 1. `batch` is empty if it is in none.
 
     `scheduled_for` is the run time, in UTC, for which a schedule enqueued the job, or else None.
-    `awaited` has the outcome of each batch in `after`, by name. A batch that had finished before
-    the job was enqueued is absent.
+    `awaited` has the outcome of each batch in `after`, by name. One that was unknown when the
+    job was enqueued with `allow_empty` is absent.
 
     `last_attempt` says that the job is dead if this run reports a failure. It can be true in
     several runs, and a job can die without its handler, so read it only where you catch an error.
@@ -217,7 +242,10 @@ class JobFields:
 
 
 class Job(Resource, JobFields):
-    """A claimed job. Reports raise `ClaimLost` or `SessionLost` if the claim has ended."""
+    """A claimed job. Reports raise `ClaimLost` or `SessionLost` if the claim has ended.
+
+    Report a job from `Queue.take` even then, since the next one of its group waits for that.
+    """
 
     def __init__(self, engine: Engine, session: Session, taken: Json) -> None:
         Resource.__init__(self, engine)
@@ -240,6 +268,8 @@ class Job(Resource, JobFields):
         self._claim_end: StopReason | None = None
         # The first one counts. Several threads append, and a lock could deadlock a signal handler.
         self._stop_reasons: list[StopReason] = []
+        # These end the handler's waits.
+        self._on_stop: set[Callable[[], None]] = set()
         self._progress = Progress(taken["progress"])
         session.claims.add(self._id, self._on_claim_ended)
         if session.loss:
@@ -313,8 +343,8 @@ class Job(Resource, JobFields):
     @remote
     async def fail(self, error: str, *, delay: Seconds | None = None, dead: bool = False) -> None:
         """Retries the job after `delay` or the queue's backoff; never, if it is `dead`."""
+        delay_ms = delay_millis(delay, "fail: delay")
         self._failure = error = error[:1024].encode(errors="replace").decode()
-        delay_ms = millis(delay, "fail: delay")
         nack = present(claim=self._claim, error=error, delay_ms=delay_ms, dead=dead)
         await self._finish({"nacks": [nack]})
 
@@ -343,6 +373,11 @@ class Job(Resource, JobFields):
         """This keeps the mark of a suspect, which may yet crash a worker."""
         await self._finish({"releases": [self._claim]})
 
+    async def _confirm_stop(self) -> None:
+        """Frees the place that an ended claim keeps in its group, or under a concurrency limit."""
+        with suppress(Error):
+            await self._release()
+
     async def _snooze(self, delay: float, group: bool) -> None:
         if group:
             delay = min(max(delay, GROUP_SNOOZE_MIN), GROUP_SNOOZE_MAX)
@@ -353,6 +388,8 @@ class Job(Resource, JobFields):
         """Runs on any thread."""
         if self.stop_reason is None:
             self._stop_reasons.append(reason)
+        for end_wait in self._on_stop.copy():
+            end_wait()
 
     def _cancel(self, reason: StopReason) -> None:
         self._note_stop(reason)
@@ -402,6 +439,10 @@ class Job(Resource, JobFields):
             if isinstance(error, PermissionDenied) and not body.keys() & {"jobs", "guard"}:
                 self._session.claims.end(self._id)
                 raise self._lost() from error
+            # Such a report fails as a whole. A worker confirms the stop once its handler has ended.
+            is_atomic = body.keys() & {"jobs", "guard"}
+            if isinstance(error, ClaimLost) and is_atomic and self._is_stopping is None:
+                await self._confirm_stop()
             raise
         self._is_completed = "results" in body
         self._session.claims.discard(self._id)
@@ -411,6 +452,8 @@ class Job(Resource, JobFields):
         # is a second report, whose staleness would look like the first one's.
         if body.keys() == {"results"} and self._reports == 1:
             response, _ = await self._session.results.submit(self.queue, body["results"][0])
+        elif body.keys() == {"releases"} and self._reports == 1:
+            response, _ = await self._session.releases.submit(self.queue, self._claim)
         else:
             response = await self._execute(body)
             self._session.progress.note_dropped(response)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
-from ._engine import Remote, brief, remote
+from ._engine import Remote, brief, remote, writing
 from ._streams import Emit, Stream
 from ._transport import Transport
 from ._wire import (
@@ -84,6 +84,7 @@ class Keys(Remote):
         return (await read(self._engine.transport, keys, limit or math.inf, reverse))[0]
 
     @brief
+    @writing
     async def put(
         self,
         key: Data,
@@ -112,6 +113,7 @@ class Keys(Remote):
         return revision_of(await self._write(expected, [{"request_put": put}], guard))
 
     @brief
+    @writing
     async def delete(self, key: Data, *, prefix: bool = False, guard: Fence | None = None) -> int:
         """Deletes a key, or all with this prefix, and returns their number."""
         if not key:
@@ -120,6 +122,7 @@ class Keys(Remote):
         return int(response["responses"][0]["response_delete_range"].get("deleted", 0))
 
     @brief
+    @writing
     async def commit(
         self,
         *,

@@ -11,6 +11,7 @@ from ._clock import now, sleep
 from ._elections import Leadership
 from ._engine import Engine
 from ._holdings import RELEASED
+from ._lost_blocks import check_writable
 from ._session import Session
 from ._tasks import RETRY_PAUSE, STOP_POLL, Interrupted, Stop, Tasks, acquire, log, until
 from ._threads import Callback
@@ -113,6 +114,7 @@ class _Membership:
 
     async def serve(self) -> None:
         """Joins, and raises once the session has ended. `leave` must follow in any case."""
+        check_writable(self._engine.settings)
         session = self._session = await self._member.session()
         session.holdings.members[self._identity["owner"]] = self._on_grant
         self._may_have_joined = True

@@ -45,7 +45,7 @@ _unix_time = functools.partial(time.time)
 
 def arguments_of(job: Json, trace: TraceContext | None, ordered: bool) -> tuple[str, str, str]:
     """The arguments of `conclave.enqueue` for an encoded job. Raises `InvalidArgument`."""
-    if unsupported := sorted(job.keys() - _SUPPORTED):
+    if unsupported := sorted(job.keys() - _SUPPORTED - {"reject_unknown_batches"}):
         raise _rejected(f"it does not support {' and '.join(unsupported)}")
     options = {
         "group": _text("the group", job.get("group", ""), _NAME_BYTES_MAX),

@@ -1,6 +1,5 @@
 """Job queues."""
 
-import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import datetime
@@ -8,14 +7,13 @@ from typing import Unpack
 
 from . import _spans
 from ._batches import is_small
-from ._clock import now
 from ._deadlines import no_deadline
-from ._engine import Engine, Link, Remote, brief, remote
+from ._engine import Engine, Link, Remote, brief, remote, writing
 from ._groups import GroupInfo, Groups, checked_rate, encode_rate
 from ._handlers import TaskHandlers, check_handler
 from ._job_refs import JobRef
-from ._job_state import no_result
 from ._jobs import Job, JobOptions, NewJob, Submitted, submitted
+from ._lost_blocks import check_writable
 from ._queue_lists import queue_info
 from ._queue_settings import QueueSettings, decode_settings
 from ._searches import JobConditions, JobInfo, Matches, Search
@@ -23,13 +21,12 @@ from ._take_call import take_jobs
 from ._takes import Takes
 from ._tasks import Stop
 from ._tracing import may_fit_untraced, send_traced, traced
-from ._transport import LARGE_BODY, PUT, SILENCE_MAX
+from ._transport import LARGE_BODY, PUT
 from ._wire import (
     Data,
     Fence,
     Json,
     Seconds,
-    decode,
     encode_guard,
     from_unix_millis,
     invalid,
@@ -38,7 +35,7 @@ from ._wire import (
     seconds,
 )
 from ._worker import GRACE, Worker
-from .errors import Error, WaitTimeout
+from .errors import Error
 
 # Jobs with these fields, or with a key that others may have, get a request of their own. Keys and
 # batches are judged per request, so its other jobs could change the result. And a shared request is
@@ -64,6 +61,8 @@ class QueueStats:
     """Their jobs count as blocked."""
     rate_limited_groups: int = 0
     """Groups whose next job waits only for their rate. That job counts as ready."""
+    stopping: int = 0
+    """Claims that have ended, but keep their places until their handlers have stopped."""
 
 
 @dataclass(frozen=True)
@@ -71,11 +70,11 @@ class BatchProgress:
     """The jobs of a batch. `total` is the sum of the next five numbers."""
 
     finished: bool
-    """It has no unfinished job, or never had one. Its jobs are then not counted."""
+    """It has no unfinished job, or never had one. Its jobs are still counted for an hour."""
     total: int
     done: int
     cancelled: int
-    """These count as finished."""
+    """These count as finished, but make a waiter dead unless it has `even_if_failed`."""
     waiting: int
     claimed: int
     dead: int
@@ -114,11 +113,13 @@ class Queue(Remote):
         self, job: NewJob, guard: Fence | None, *, key_is_unique: bool = False
     ) -> Submitted:
         engine = self._engine
+        check_writable(engine.settings)
         with _spans.tracing.put([job]) as put, engine.direct.calling():
             directly = _put_directly(engine, put, guard, key_is_unique)
             return directly or engine.block(self._put(put, guard, key_is_unique=key_is_unique))
 
     @remote
+    @writing
     async def _put(
         self, put: _spans.Put, guard: Fence | None, *, key_is_unique: bool = False
     ) -> Submitted:
@@ -171,48 +172,13 @@ class Queue(Remote):
 
     @remote
     async def result(self, number: int, *, wait: Seconds | None = None) -> bytes:
-        """Waits for the result of a job with `keep_result`. Raises `JobFailed` if it has none.
-
-        The job may be in any queue. `job(number).result()` sees only this one.
-        """
-        transport = self._engine.transport
-
-        async def call(wait: float | None) -> Json:
-            end = now() + (math.inf if wait is None else wait)
-
-            def request() -> Json:
-                left = min(max(end - now(), 0), SILENCE_MAX - 5)
-                return {"number": number, "wait_ms": millis(left)}
-
-            while True:
-                retry_timeout = max(end - now(), 0) + transport.settings.timeout
-                path = "/v1/queue/wait"
-                job = await transport.call(
-                    path, request, waits=wait != 0, retry_timeout=retry_timeout
-                )
-                if job["outcome"] != "PENDING":
-                    return job
-                if now() >= end:
-                    raise WaitTimeout(f"job {number} is not finished", "WAIT_TIMED_OUT")
-
-        job = await self._engine.waits.run(
-            call, seconds(wait, "result: wait or timeout"), subject=f"the result of job {number}"
-        )
-        return _result(number, job)
+        """Short for `job(number).result(wait)`."""
+        return await self.job(number).result(wait)
 
     @brief
     async def cancel(self, number: int) -> bool:
-        """Deletes a job, and tells its worker if it has one. Returns whether it was unfinished.
-
-        A job that is done keeps its key and its result.
-        The job may be in any queue. `job(number).cancel()` sees only this one.
-        """
-        return await self._cancel(number)
-
-    async def _cancel(self, number: int) -> bool:
-        body = {"numbers": [number]}
-        response = await self._engine.transport.call("/v1/queue/cancel", body, idempotent=False)
-        return bool(response["numbers"])
+        """Short for `job(number).cancel()`."""
+        return await self.job(number)._cancel()
 
     @brief
     async def find(
@@ -227,12 +193,13 @@ class Queue(Remote):
         That includes jobs that are done and keep their key.
 
         With `finished`, it searches the done and cancelled jobs that `keep_result` keeps instead,
-        the last to finish first. Only `group`, `key` and `body` are allowed then, and `body` sees
-        the first 100 bytes.
+        the last to finish first. Only `group`, `key` and `body_contains` are allowed then, and the
+        last sees the first 100 bytes.
         """
         return await Search(self._engine.transport, self.name, conditions).find(limit, finished)
 
     @remote
+    @writing
     async def cancel_matching(self, **conditions: Unpack[JobConditions]) -> Matches:
         """Cancels the unfinished jobs that meet all `JobConditions`, of which it needs one.
 
@@ -242,6 +209,7 @@ class Queue(Remote):
         return await Search(self._engine.transport, self.name, conditions).cancel()
 
     @remote
+    @writing
     async def redrive_matching(self, **conditions: Unpack[JobConditions]) -> Matches:
         """Requeues the dead jobs that meet all `JobConditions`, as if they had never run.
 
@@ -251,6 +219,7 @@ class Queue(Remote):
         return await Search(self._engine.transport, self.name, conditions).redrive()
 
     @brief
+    @writing
     async def schedule(
         self,
         name: str,
@@ -264,7 +233,8 @@ class Queue(Remote):
     ) -> list[datetime]:
         """Enqueues a job by `cron` or `every` so many seconds, and returns the next run times.
 
-        Replaces the cluster's schedule of this name, so every process may call it at its start.
+        Replaces this queue's schedule of this name, so every process may call it at its start.
+        Fails with the reason `NAME_IN_USE` if another queue has one of that name.
         """
         request = present(
             name=name, cron=cron, zone=zone, every_ms=millis(every, "schedule: every")
@@ -274,11 +244,17 @@ class Queue(Remote):
         return [from_unix_millis(ms) for ms in response["next_ms"]]
 
     @brief
+    @writing
     async def unschedule(self, name: str) -> None:
-        """Deletes a schedule. The jobs that it has enqueued remain."""
-        await self._engine.transport.call("/v1/queue/unschedule", {"name": name})
+        """Deletes this queue's schedule of this name. The jobs that it has enqueued remain."""
+        if not self.name:
+            # The cluster would take it for any queue.
+            raise invalid("the name of the queue is empty")
+        body = {"name": name, "queue": self.name}
+        await self._engine.transport.call("/v1/queue/unschedule", body)
 
     @brief
+    @writing
     async def configure(
         self,
         *,
@@ -311,8 +287,9 @@ class Queue(Remote):
         and `keep_dead` to those that die from now on. Both exclude `halt_on_dead`.
 
         With `halt_on_dead`, a dead job blocks its group until it is redriven, replaced or deleted.
-        `group_concurrency` jobs of a group may run at a time. Both apply to jobs that are enqueued
-        from now on, and they exclude each other. In a `fair` queue, groups take turns.
+        That is the default, unless the queue is `fair`, has a `group_rate` or has an option that
+        excludes it. `group_concurrency` jobs of a group may run at a time. Both apply to jobs that
+        are enqueued from now on, and they exclude each other. In a `fair` queue, groups take turns.
 
         With `unordered`, groups serve only `fair` and `group_concurrency`: a delayed or retrying
         job blocks nothing, and priorities apply within a group. It also applies to jobs that are
@@ -320,7 +297,7 @@ class Queue(Remote):
         not wait for each other.
 
         `group_rate` limits each group as `rate` limits the queue, and also applies to jobs that
-        already wait.
+        already wait. A rate without its period is per second.
         """
         settings = present(
             attempts_max=attempts,
@@ -368,6 +345,7 @@ class Queue(Remote):
         return QueueStats(**{name: int(info.get(name, 0)) for name in QueueStats.__annotations__})
 
     @brief
+    @writing
     async def pause_group(self, group: str, duration: Seconds | None = None) -> None:
         """Starts no job of this group for `duration` seconds, or else until `resume_group`.
 
@@ -378,11 +356,13 @@ class Queue(Remote):
         await self._groups.configure(group, paused=True, pause_ms=pause_ms)
 
     @brief
+    @writing
     async def resume_group(self, group: str) -> None:
         """Ends any pause of this group, also one that a handler's snooze began."""
         await self._groups.configure(group, paused=False)
 
     @brief
+    @writing
     async def limit_group(
         self,
         group: str,
@@ -497,10 +477,3 @@ async def batch_progress(engine: Engine, name: str) -> BatchProgress:
         first_dead=int(batch["first_dead"]) or None,
         **{count: int(batch[count]) for count in counts},
     )
-
-
-def _result(number: int, job: Json) -> bytes:
-    if job["outcome"] == "DONE" and not job["result_dropped"]:
-        return decode(job["result"])
-    reason = "RESULT_DROPPED" if job["outcome"] == "DONE" else job["outcome"]
-    raise no_result(number, reason, job["error"])

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from ._engine import Link, Remote, brief, remote
+from ._engine import Link, Remote, brief, remote, writing
 from ._pins import Pin, Transaction
 from ._wire import Json, Seconds, invalid, millis
 
@@ -45,6 +45,7 @@ class SafePoint(Remote):
         await pin.confirm()
 
     @brief
+    @writing
     async def hold(self, id: str, *, at: int, ttl: Seconds) -> None:
         """Keeps the safe point from passing `at` for `ttl` seconds, even without this client.
 
@@ -60,6 +61,7 @@ class SafePoint(Remote):
         return bool((await self._execute("release", {"id": id}))["released"])
 
     @brief
+    @writing
     async def advance(self, *, keep: Seconds) -> int:
         """Raises the safe point to `keep` seconds ago, as far as pins and holds allow; returns it.
 

@@ -12,14 +12,16 @@ from ._wire import Data, Json, decode, encode, invalid
 
 # The cluster's limit for the jobs of one call.
 PER_CALL = 1000
+# The conditions whose fields have other names.
+_FIELDS = {"body_contains": "body", "error_contains": "error"}
 
 
 class JobConditions(TypedDict, total=False):
     """The keyword arguments of a search. All must hold, and none may be empty or None."""
 
-    body: Data
+    body_contains: Data
     """The body contains this, ignoring ASCII case, literally or with JSON's escapes."""
-    error: str
+    error_contains: str
     """The error of the last failed attempt contains this, in the same way."""
     headers: Mapping[str, str]
     """The job has these headers, with exactly these values."""
@@ -73,6 +75,9 @@ class Search:
     """A search of one queue. It covers the jobs that exist when it begins."""
 
     def __init__(self, transport: Transport, queue: str, conditions: JobConditions) -> None:
+        for name, field in _FIELDS.items():
+            if field in conditions:
+                raise TypeError(f"the condition {field} is called {name}, since it matches a part")
         if unknown := conditions.keys() - JobConditions.__annotations__.keys():
             raise TypeError(f"unknown conditions: {', '.join(sorted(unknown))}")
         for name, value in conditions.items():
@@ -80,9 +85,11 @@ class Search:
             if not value and (name != "dead_only" or value is not False):
                 raise invalid(f"the condition {name} is empty")
         self._transport, self._queue = transport, queue
-        self._conditions: Json = {name: value for name, value in conditions.items() if value}
-        if "body" in conditions:
-            self._conditions["body"] = encode(conditions["body"])
+        self._conditions: Json = {
+            _FIELDS.get(name, name): value for name, value in conditions.items() if value
+        }
+        if "body_contains" in conditions:
+            self._conditions["body"] = encode(conditions["body_contains"])
         if "headers" in conditions:
             self._conditions["headers"] = dict(conditions["headers"])
 

@@ -10,7 +10,7 @@ from typing import Any, Self
 from urllib.parse import urlsplit
 
 from ._clock import sleep
-from ._engine import Engine, Link, Remote, Resource, brief, remote
+from ._engine import Engine, Link, Remote, Resource, brief, remote, writing
 from ._keys import Event, follow, has_revision, key_range, read
 from ._session import Session
 from ._streams import Emit, Stream
@@ -118,6 +118,7 @@ class Service(Remote):
         self._keys = key_range(f"{name}/", prefix=True)
 
     @remote
+    @writing
     async def register(
         self, address: str, metadata: object = None, *, ttl: Seconds = 10
     ) -> Registration:

@@ -27,6 +27,8 @@ class Workload:
     """
     outbox: object | None = None
     """The connection through which the application enqueues. Only a test's drain reads it."""
+    put_pending: Callable[[], None] | None = None
+    """Enqueues what waits for the commit of Django's transaction. Only a test's drain calls it."""
 
 
 async def serve(

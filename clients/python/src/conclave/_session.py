@@ -55,6 +55,7 @@ class Session:
         self.pins: dict[str, Pin] = {}
         self.puts = self._batches(PUT, "jobs")
         self.results = self._batches(FINISH, "results")
+        self.releases = self._batches(FINISH, "releases")
         # Whether a key or counter may end with the session.
         self.has_ephemerals = False
         self._transport, self._cleanups = transport, cleanups
@@ -160,6 +161,15 @@ class Session:
         if loss := self.loss:
             holding.lose(loss)
         return holding
+
+    async def loss_of(self, token: int) -> Loss:
+        """Why a grant was lost, if its release has overtaken the event. A renewal tells that."""
+        with suppress(Error):
+            renewal = await self.retry(RENEW, lambda: {"session_id": self.id})
+            for lost in renewal.get("attached", {}).get("forced", ()):
+                if int(lost["grant"]["token"]) == token:
+                    return loss_of(lost)
+        return Loss("key_deleted")
 
     async def execute(self, path: str, body: Json, request: Request | None = None) -> Json:
         """Executes a request exactly once, retrying until the session ends."""

@@ -6,6 +6,8 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
+from ._blocks import inside
+from ._cancellation import Cancellation
 from ._handlers import check_ran, is_from_signal
 from ._membership import Slot
 from ._tasks import STOP_POLL, log
@@ -21,7 +23,8 @@ class ThreadCalls:
     def start(self, slot: Slot, ended: Callback) -> None:
         def run() -> None:
             try:
-                _returned(slot, self._work(slot))
+                with inside(slot):
+                    _returned(slot, self._work(slot))
             except BaseException as error:
                 _raised(slot, error)
             finally:
@@ -50,8 +53,7 @@ class TaskCalls:
     def __init__(self, work: Callable[[Slot], Awaitable[object]]) -> None:
         self._work, self._loop = work, asyncio.get_running_loop()
         self._context = contextvars.copy_context()
-        self._tasks: dict[Slot, asyncio.Task[None]] = {}
-        self._interrupted: set[Slot] = set()
+        self._running: dict[Slot, Cancellation] = {}
         self._is_closed = False
 
     def start(self, slot: Slot, ended: Callback) -> None:
@@ -65,26 +67,26 @@ class TaskCalls:
     async def close(self) -> None:
         """Cancels the calls, waits for them, and starts no more. Runs on their loop."""
         self._is_closed = True
-        for slot in self._tasks:
+        for slot in self._running:
             self._cancel(slot)
-        if self._tasks:
-            await asyncio.wait(self._tasks.values())
+        if self._running:
+            await asyncio.wait([it.task for it in self._running.values()])
 
     def _spawn(self, slot: Slot, ended: Callback) -> None:
         def finish(_: object) -> None:
-            del self._tasks[slot]
-            self._interrupted.discard(slot)
+            del self._running[slot]
             ended()
 
         if self._is_closed:
             ended()
         else:
-            self._tasks[slot] = self._loop.create_task(self._run(slot))
-            self._tasks[slot].add_done_callback(finish)
+            self._running[slot] = Cancellation(task := self._loop.create_task(self._run(slot)))
+            task.add_done_callback(finish)
 
     async def _run(self, slot: Slot) -> None:
         try:
-            _returned(slot, await self._work(slot))
+            with inside(slot, self._running[slot]):
+                _returned(slot, await self._work(slot))
         except (asyncio.CancelledError, GeneratorExit):
             raise
         except BaseException as error:
@@ -93,10 +95,8 @@ class TaskCalls:
             _raised(slot, error)
 
     def _cancel(self, slot: Slot) -> None:
-        # A second cancellation would interrupt the call's cleanup.
-        if slot in self._tasks and slot not in self._interrupted:
-            self._interrupted.add(slot)
-            self._tasks[slot].cancel()
+        if cancellation := self._running.get(slot):
+            cancellation.request()
 
 
 def _returned(slot: Slot, result: object) -> None:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from ._deadlines import no_deadline
 from ._elections import HANDOVER_PATIENCE, Election, Leader
-from ._engine import Link, Remote, brief, remote, waker
+from ._engine import Link, Remote, brief, remote, waker, writing
 from ._handlers import check_handler
 from ._membership import Calls, Member, Slot
 from ._slot_calls import TaskCalls
@@ -104,6 +104,7 @@ class Slots(Remote):
         return await self._election(index).transfer(to, within)
 
     @remote
+    @writing
     async def drain(self, value: Data) -> None:
         """Moves all slots away from the members with this value, and waits until they own none.
 
@@ -114,6 +115,7 @@ class Slots(Remote):
         await self._engine.waits.see_through(_DRAIN, body, HANDOVER_PATIENCE, subject)
 
     @brief
+    @writing
     async def resume(self, value: Data) -> None:
         """Ends the drain and the bench of this value. Does not wait for slots to move."""
         body = {"name": self.name, "value": encode(value), "resume": True}

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, Generic, Self, TypeVar
 
 from ._engine import Engine, Resource, remote
+from ._stopped_waits import until_stopped
 from ._tasks import wait_for
 from ._wire import Seconds, seconds
 from .errors import Error, WaitTimeout
@@ -87,7 +88,8 @@ class Stream(Resource, Generic[T]):
         self._buffer.drained.set()
         if not self._items and not self._producer.done():
             self._buffer.changed.clear()
-            if not await wait_for(self._buffer.changed, seconds(timeout, "next: timeout")):
+            change = wait_for(self._buffer.changed, seconds(timeout, "next: timeout"))
+            if not await until_stopped(change):
                 raise WaitTimeout("nothing changed in time", "WAIT_TIMED_OUT")
         if not self._items:
             error = None if self._producer.cancelled() else self._producer.exception()

@@ -8,6 +8,7 @@ from functools import partial
 from ._claims import claim_of, encode_claim
 from ._engine import Engine
 from ._jobs import Job
+from ._lost_blocks import check_writable
 from ._session import Session
 from ._transport import FINISH
 from ._wire import Json, TooOld, present
@@ -27,6 +28,7 @@ async def take_jobs(
 
     Cancelling it gives back whatever it has claimed.
     """
+    check_writable(engine.settings)
     # Also for one queue, so that a server that is too old rejects the call before it claims a job.
     body = present(queues=list(queues), max=count, timeout_ms=timeout_ms)
     session = await engine.session()

@@ -18,7 +18,7 @@ from ._queue_lists import QUEUES_MAX, QueueList
 from ._rotation import Rotation
 from ._tasks import log
 from ._wire import Unrouted
-from .errors import Error, SessionLost, Unauthenticated, Unavailable
+from .errors import ClaimLost, Error, LockLost, SessionLost, Unauthenticated, Unavailable
 
 RETRY_LISTS_AFTER = 60.0
 
@@ -70,6 +70,8 @@ class Takes:
 
     def _fall_back_or_raise(self, error: Error) -> None:
         fails_any_take = isinstance(error, Unavailable | Unrouted | SessionLost | Unauthenticated)
+        # The consumer itself may run under a lost lock, or in a handler that was told to stop.
+        fails_any_take |= isinstance(error, LockLost | ClaimLost)
         if fails_any_take or self._engine.is_closed or self._in_order:
             raise error
         self._together.close()

@@ -1,10 +1,11 @@
 """The body of a task's job, which is the same in all languages."""
 
+import re
 from collections.abc import Iterable
 
 import msgspec
 
-from ._wire import invalid
+from ._wire import Json, decode, invalid
 from .errors import Permanent
 
 KEEP_RESULT = 3600
@@ -12,6 +13,7 @@ KEEP_RESULT = 3600
 UNKNOWN_DELAY = 60.0
 _LISTED_MAX = 20
 _BODY_BYTES_MAX = 1 << 20
+_NAME_FIRST = re.compile(rb'\s*\{\s*"task"\s*:\s*"(?:[^"\\]|\\.)*"')
 
 
 class UnknownName(Exception):
@@ -39,6 +41,19 @@ def decode_call(body: bytes) -> Call:
         return _decoder.decode(body)
     except (ValueError, RecursionError) as error:
         raise malformed(error) from None
+
+
+def may_call(task: str, info: Json) -> bool:
+    """Whether a job may be a call of this task. The cluster shows only the start of its body."""
+    body = decode(info["job"]["body"])
+    if start := _NAME_FIRST.match(body):
+        body = start[0] + b"}"
+    elif not body or len(body) < int(info["body_bytes"]):
+        return True
+    try:
+        return decode_call(body).task == task
+    except Permanent:
+        return False
 
 
 def check_size(task: str, body: bytes) -> bytes:

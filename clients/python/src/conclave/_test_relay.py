@@ -6,6 +6,7 @@ jobs. It leaves an open transaction open, and commits only one that it has begun
 """
 
 import json
+from collections.abc import Callable
 from typing import Any
 
 from . import _drivers, _outbox, _spans
@@ -16,6 +17,15 @@ from ._wire import Json
 
 _TAKE = """WITH taken AS (DELETE FROM conclave.outbox RETURNING id, uuid, queue, body, options)
 SELECT CAST(coalesce(json_agg(taken ORDER BY id), '[]') AS text) AS value FROM taken"""
+
+
+async def on_django_thread(call: Callable[[], object], caller: CallerThread | None) -> object:
+    """Django's connections belong to the test's thread, and allow no query on an event loop."""
+    if caller:
+        return await caller.call(call)
+    from asgiref.sync import sync_to_async
+
+    return await sync_to_async(call)()
 
 
 class TestRelay(Remote):
@@ -47,10 +57,7 @@ class TestRelay(Remote):
         if self._is_async:
             return await self._take_async()
         if hasattr(self._connection, "in_atomic_block"):
-            # Django allows no query on an event loop. This returns to the test's thread.
-            from asgiref.sync import sync_to_async
-
-            return await sync_to_async(self._take_blocking)()
+            return await on_django_thread(self._take_blocking, None)
         return self._take_blocking()
 
     def _take_blocking(self) -> Any:

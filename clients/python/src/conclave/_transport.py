@@ -22,6 +22,7 @@ import aiohttp
 from ._clock import now, sleep
 from ._connection import Answered, Connection, Credentials
 from ._endpoints import Endpoint
+from ._lost_blocks import check_writable
 from ._pools import Pool
 from ._requests import Request, is_unapplied, to_engine
 from ._responses import error_of, lines, parse, read_error, unexpected
@@ -327,6 +328,9 @@ class Transport:
     ) -> Json:
         backoff, limit, failures = Backoff(), ATTEMPT_TIMEOUT, 0
         while True:
+            if not (idempotent or request.may_have_applied):
+                # Without a session, nothing else would end its retries after a loss.
+                check_writable(self.settings)
             started = now()
             left = max(deadline - started, 0.1)
             # A write that cannot be repeated gains nothing from giving up early.

@@ -2,11 +2,13 @@
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from typing import Any
 from weakref import WeakValueDictionary
 
 from ._clock import now, sleep
+from ._stopped_waits import until_stopped
 from ._tasks import Interrupted, Scopes, acquire, log
 from ._transport import Transport
 from ._wire import Json, millis
@@ -21,7 +23,7 @@ VISIT = 1.0
 # Half of a session's request IDs.
 ARRIVALS_MAX = 2048
 
-Call = Callable[[float | None], Awaitable[Json]]
+Call = Callable[[float | None], Coroutine[Any, Any, Json]]
 """Waits in the cluster for so many seconds, or for ever, and then raises `WaitTimeout`."""
 
 
@@ -58,8 +60,11 @@ class Waits:
                 error.reason = "WAIT_TIMED_OUT"
             raise
 
-    async def supervise(self, work: Awaitable[Json], wait: float | None, subject: str) -> Json:
+    async def supervise(
+        self, work: Coroutine[Any, Any, Json], wait: float | None, subject: str
+    ) -> Json:
         """Logs a long wait for a `subject`, and ends a limited one that no server ends."""
+        work = work if wait == 0 else until_stopped(work)
         message, loop = "waiting for %s", asyncio.get_running_loop()
         notice = loop.call_later(LOG_AFTER, log.info, message, subject) if subject else None
         try:

@@ -17,6 +17,9 @@ Seconds = float | timedelta
 FileName = str | os.PathLike[str]
 
 SERVER_MIN = "0.1.7"
+# Only the calls with these request fields need a later version.
+_SINCE_0_2 = re.compile(r"name .reject_unknown_batches\b|UnscheduleJobRequest: .* name .queue\b")
+DELAY_MAX = timedelta(days=20 * 366)
 
 SESSION_ENDS = {
     "SESSION_NOT_FOUND": "session_expired",
@@ -84,7 +87,8 @@ class TooOld(errors.Error):
 
     @classmethod
     def because(cls, cause: str) -> Self:
-        message = f"this client needs Conclave {SERVER_MIN} or later; upgrade the servers ({cause})"
+        who, version = ("call", "0.2.0") if _SINCE_0_2.search(cause) else ("client", SERVER_MIN)
+        message = f"this {who} needs Conclave {version} or later; upgrade the servers ({cause})"
         return cls(message, "UPGRADE_UNFINISHED")
 
 
@@ -157,8 +161,27 @@ def millis(time: Seconds | None, option: str = "") -> int | None:
     return math.ceil(round(time * 1000, 6) or time)
 
 
-def unix_millis(time: datetime | None) -> int | None:
-    return None if time is None else millis(time.timestamp())
+def delay_millis(delay: Seconds | None, option: str) -> int | None:
+    """`millis` for the time until a job runs."""
+    if isinstance(delay, int | float | timedelta) and seconds(delay) > seconds(DELAY_MAX):
+        raise invalid(
+            f"{option} must be at most 20 years, but is {seconds(delay):,.0f} seconds; "
+            "give the seconds from now, and not a Unix time"
+        )
+    return millis(delay, option)
+
+
+def due_millis(due: datetime | None) -> int | None:
+    if due is None:
+        return None
+    if not isinstance(due, datetime):
+        raise TypeError(f"due takes a datetime with a time zone, not {due!r}")
+    if due.utcoffset() is None:
+        raise invalid(
+            "due has no time zone; write due.replace(tzinfo=UTC) if it is in UTC, "
+            "or due.astimezone() if it is local time"
+        )
+    return millis(due.timestamp())
 
 
 def from_unix_millis(milliseconds: int | str) -> datetime:

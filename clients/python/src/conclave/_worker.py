@@ -239,9 +239,8 @@ class Worker:
         self._stragglers.add(outcome)
         outcome.add_done_callback(self._stragglers.discard)
         outcome.add_done_callback(self._made_room)
-        if self._is_overdue:
-            # The claim may be live, and no other worker must get the job while it runs here.
-            outcome.add_done_callback(lambda _: self._engine.cleanups.spawn(_release(job)))
+        # Not earlier, since neither the job nor its successor must start while it runs here.
+        outcome.add_done_callback(lambda _: self._engine.cleanups.spawn(_release(job)))
         log.warning("the handler of %s still runs, although it was cancelled", repr(job))
         if len(self._stragglers) > STRAGGLERS_MAX:
             log.error("%d such handlers run, so the worker takes fewer jobs", len(self._stragglers))
@@ -257,7 +256,9 @@ class Worker:
         elif job.cancelled:
             self.failures += 1
             log.warning("%s was cancelled, or its claim was lost", repr(job))
-        elif outcome is CANCELLED and self.is_interrupted():
+            await job._confirm_stop()
+        elif job.stop_reason or (outcome is CANCELLED and self.is_interrupted()):
+            # The handler may have caught its cancellation, and skipped work.
             await job._release()
         elif outcome.error is not None:
             if outcome is CANCELLED:
@@ -266,9 +267,6 @@ class Worker:
             await job.fail(outcome.error, delay=outcome.retry_delay, dead=outcome.is_permanent)
         elif outcome.snooze is not None:
             await job._snooze(outcome.snooze, outcome.snoozes_group)
-        elif job.stop_reason:
-            # The handler has caught its cancellation, and may have skipped work.
-            await job._release()
         else:
             await _complete(job, outcome.result)
 

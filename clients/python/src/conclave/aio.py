@@ -11,6 +11,7 @@ from ._job_refs import JobRef, JobStatus
 from ._jobs import BatchOutcome, Job, JobOptions, NewJob, Submitted
 from ._keys import Event, Keys, KeyValue
 from ._locks import Grant, LockSpec
+from ._lost_blocks import despite_loss
 from ._membership import Slot
 from ._queue_settings import QueueSettings
 from ._queues import BatchProgress, Queue, QueueStats
@@ -68,4 +69,5 @@ __all__ = [
     "Submitted",
     "connect",
     "deadline",
+    "despite_loss",
 ]

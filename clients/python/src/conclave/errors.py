@@ -82,7 +82,7 @@ class DependencyCycle(Error):
 
 
 class ClaimLost(Error):
-    """The job is no longer claimed by this worker."""
+    """The job is no longer claimed by this worker, or a wait ended since it was told to stop."""
 
 
 class JobFailed(Error):

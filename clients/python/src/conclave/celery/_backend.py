@@ -28,7 +28,7 @@ from ._chords import Chord
 from ._consuming import as_operational_error
 from ._large_values import LargeValues
 from ._lazy_headers import LazyHeader
-from ._options import BACKEND_OPTIONS, key_prefix, warn_of_lone_prefix, warn_of_unknown
+from ._options import BACKEND_OPTIONS, key_prefix, reject_lone_prefix, warn_of_unknown
 from ._persistence import is_out_of_space, persist
 from ._reports import report
 from ._txns import OPERATIONS_MAX, delete, found, get, put
@@ -66,10 +66,11 @@ class Backend(KeyValueStoreBackend):
         super().__init__(app, url=url, **options)
         self._address = Address.parse((url or "").split(";"))
         broker = app.connection_for_write()
-        if self._address == Address() and str(broker.transport_cls).startswith("conclave"):
-            self._address = broker.transport.address
-            warn_of_lone_prefix(broker.transport_options, settings)
-            settings = broker.transport_options | settings
+        if str(broker.transport_cls).startswith("conclave"):
+            reject_lone_prefix(broker.transport_options, settings)
+            if self._address == Address():
+                self._address = broker.transport.address
+                settings = broker.transport_options | settings
         self._client = self._address.client(settings)
         self._prefix = bytes_to_str(self.task_keyprefix).removesuffix("task/")
         self._large = LargeValues(self)

@@ -37,12 +37,12 @@ def warn_of_unknown(setting: str, options: Mapping[str, Any], known: frozenset[s
         _warn_once(f"the option {name!r} in {setting} has no effect on Conclave")
 
 
-def warn_of_lone_prefix(broker: Mapping[str, Any], backend: Mapping[str, Any]) -> None:
+def reject_lone_prefix(broker: Mapping[str, Any], backend: Mapping[str, Any]) -> None:
     """A process that lacks its workers' prefix for results would wait for them in vain."""
-    if broker.get(KEY_PREFIX) and KEY_PREFIX not in backend:
-        _warn_once(
-            f"the broker's {KEY_PREFIX} does not apply to results: "
-            "set it in result_backend_transport_options too"
+    if broker.get(KEY_PREFIX) and backend.get(KEY_PREFIX) is None:
+        raise ImproperlyConfigured(
+            f"the broker's {KEY_PREFIX} does not apply to results: set it in "
+            'result_backend_transport_options too, or set it to "" there for results without one'
         )
 
 

@@ -20,14 +20,15 @@ from .._blocking import Client
 from .._handlers import BlockingHandlers, Handlers, ThreadHandlers
 from .._job_state import time_of
 from .._jobs import JobOptions, NewJob
+from .._lost_blocks import check_writable
 from .._serving import Workload
 from .._settings import resolve
 from .._task_format import KEEP_RESULT, check_size
 from .._wire import Json, decode, millis, require
 from ..errors import Error, InvalidArgument
-from . import _outbox_ids, _records
+from . import _commits, _outbox_ids, _records
 from ._framework import BaseTaskBackend, Task, TaskResultDoesNotExist, TaskResultStatus, signals
-from ._outbox_ids import NO_NUMBER, SECRET_BYTES, TaskResultUnavailable
+from ._outbox_ids import NO_NUMBER, SECRET_BYTES
 from ._records import Result
 from ._running import run_job, run_task
 
@@ -44,8 +45,9 @@ class Backend(BaseTaskBackend):
     Its `OPTIONS` are `attempts` (1), `attempt_timeout` (none), `keep_result` (an hour),
     `queue_prefix` (none) and `database` (none), and the arguments of `conclave.connect`.
 
-    `database` names a PostgreSQL database of `DATABASES`. A task is then enqueued in that
-    database's current transaction, as by `conclave.postgres.enqueue`.
+    Inside `atomic`, a task is enqueued at the commit. `database` names a PostgreSQL database of
+    `DATABASES`. A task is then enqueued in that database's current transaction instead, as by
+    `conclave.postgres.enqueue`, and so survives a crash after the commit.
     """
 
     supports_defer = supports_priority = supports_async_task = supports_get_result = True
@@ -78,13 +80,16 @@ class Backend(BaseTaskBackend):
         result = _records.new_result(task, args, kwargs, self.alias)
         result.update(enqueued_at=timezone.now())
         queue, options = self.queue_prefix + task.queue_name, self._job_options(task)
-        if self._outbox is None:
+        if self._outbox is None and not _commits.in_transaction():
             secret = secrets.token_hex(SECRET_BYTES)
             number = self.client.queue(queue).put(_body(result, secret), **options)
         else:
             secret = options["key"] = _outbox_ids.new_secret(queue)
-            number = NO_NUMBER
-            postgres.enqueue(self._outbox, NewJob(queue, _body(result, secret), **options))
+            number, job = NO_NUMBER, NewJob(queue, _body(result, secret), **options)
+            if self._outbox is None:
+                self._put_at_commit(queue, job, secret)
+            else:
+                postgres.enqueue(self._outbox, job)
         result.update(id=_records.result_id(number, secret))
         signals.task_enqueued.send(type(self), task_result=result)
         return result
@@ -92,9 +97,9 @@ class Backend(BaseTaskBackend):
     def get_result(self, result_id: str) -> Result:
         """Also raises `TaskResultDoesNotExist` if the job was cancelled, or its result expired.
 
-        For a task that was enqueued in a database, it raises `TaskResultUnavailable` while there is
-        no job, whatever the cause, and if this backend lacks the option `database`. A finished one
-        is found only if it finished after the cluster's switch to 0.1.7.
+        For a task that was enqueued in a transaction, it raises `TaskResultUnavailable` while there
+        is no job, whatever the cause. A finished one is found only if it finished after the
+        cluster's switch to 0.1.7.
         """
         info = self._job_of(result_id := str(result_id))
         if info is None or info["cancelled"]:
@@ -116,7 +121,25 @@ class Backend(BaseTaskBackend):
             # Closing the connections of a test's own thread would end its transaction.
             return blocking(functools.partial(run_task, self))
 
-        return Workload(self.client._inner, names, handlers, outbox=self._outbox)
+        put_pending = (
+            None
+            if self._outbox is not None
+            else functools.partial(_commits.put_pending, self.alias)
+        )
+        return Workload(
+            self.client._inner, names, handlers, outbox=self._outbox, put_pending=put_pending
+        )
+
+    def _put_at_commit(self, queue: str, job: NewJob, secret: str) -> None:
+        def put() -> None:
+            submitted = self.client.queue(queue)._inner._submit_blocking(
+                job, None, key_is_unique=True
+            )
+            _outbox_ids.note_job(self.client, secret, submitted.number)
+
+        # The block of a lock may end before the transaction does.
+        check_writable(self.client._inner._engine.settings)
+        _commits.put_at_commit(self.alias, put)
 
     def _job_options(self, task: "Task[..., Any]") -> JobOptions:
         options = JobOptions(
@@ -125,8 +148,9 @@ class Backend(BaseTaskBackend):
             attempt_timeout=self._attempt_timeout,
             keep_result=self._keep_result,
         )
-        if task.run_after and task.run_after.year > 1970:
-            options["due"] = task.run_after
+        if (due := task.run_after) and due.year > 1970:
+            # Without USE_TZ, Django's times are those of the current zone.
+            options["due"] = timezone.make_aware(due) if timezone.is_naive(due) else due
         return options
 
     def _job_of(self, result_id: str) -> Json | None:
@@ -137,19 +161,13 @@ class Backend(BaseTaskBackend):
         return None
 
     def _job_from_outbox(self, secret: str) -> Json | None:
-        if not self.queues and self._outbox is not None:
+        if not self.queues:
             raise ImproperlyConfigured(
-                f"TASKS[{self.alias!r}]: with the option database, results need a list of QUEUES"
+                f"TASKS[{self.alias!r}] needs a list of QUEUES for the result of a task that was "
+                "enqueued in a transaction"
             )
         queues = _outbox_ids.queues_of(secret, [self.queue_prefix + it for it in self.queues])
-        if not queues:
-            return None
-        if self._outbox is None:
-            # IDs come from an application's users, who must not start searches that it never needs.
-            raise TaskResultUnavailable(
-                f"the task was enqueued in a database, but TASKS[{self.alias!r}] names none"
-            )
-        return _outbox_ids.find_job(self.client, queues, secret, self._show)
+        return _outbox_ids.find_job(self.client, queues, secret, self._show) if queues else None
 
     def _show(self, number: int) -> Json | None:
         engine = self.client._inner._engine
@@ -196,6 +214,18 @@ def _connection(database: object) -> object | None:
     return proxy
 
 
+def _check_keys(task: str, value: object) -> None:
+    """Django has converted the arguments to the types of JSON, but not their keys."""
+    if isinstance(value, dict):
+        if others := [it for it in value if not isinstance(it, str)]:
+            kind = type(others[0]).__name__
+            raise TypeError(f"task {task!r}: a key of type {kind} would arrive as str; convert it")
+        value = list(value.values())
+    for item in value if isinstance(value, list) else ():
+        _check_keys(task, item)
+
+
 def _body(result: Result, secret: str) -> bytes:
     call = _records.encode_call(result, secret)
+    _check_keys(result.task.module_path, [result.args, result.kwargs])
     return check_size(result.task.module_path, _records.dumps(call))

@@ -1,7 +1,7 @@
-"""Finds the job of a task that was enqueued through PostgreSQL's outbox.
+"""Finds the job of a task that was enqueued in a transaction, as through PostgreSQL's outbox.
 
-A result's ID is its job's number and a secret, as in `17-9f3c`. But a row of the outbox gets its
-number only from the relay, after the ID was handed out. So such an ID has the number 0, and its
+A result's ID is its job's number and a secret, as in `17-9f3c`. But such a task gets its number
+only after the commit, when the ID was handed out already. So such an ID has the number 0, and its
 secret is the job's key, for which the queue is searched. The secret starts with a checksum of its
 rest and the queue's name, which tells where to search, and spares a mistyped ID the search.
 """
@@ -55,9 +55,14 @@ def find_job(
     if found.number and (info := show(found.number)):
         return info
     raise TaskResultUnavailable(
-        f"the task {NO_NUMBER}-{secret} has no job: it waits in the outbox for its commit or for "
-        "the relay, or it was rolled back, or its result has expired"
+        f"the task {NO_NUMBER}-{secret} has no job: it waits for its commit or for the outbox's "
+        "relay, or it was rolled back, or its result has expired"
     )
+
+
+def note_job(client: Client, secret: str, number: int) -> None:
+    """Spares the process that has put a job the search for it."""
+    _last_found(client, secret).number = number
 
 
 @dataclass

@@ -64,6 +64,9 @@ def _run(backend: "Backend", job: Job, result: Result, is_last: bool) -> bytes:
     except Snooze:
         raise
     except BaseException as error:
+        if job.stop_reason:
+            # The stop may have caused it, as by ending a wait. The worker gives the job back.
+            raise
         result.errors.append(_records.task_error(error))
         result.update(finished_at=timezone.now())
         if isinstance(error, UnknownName):

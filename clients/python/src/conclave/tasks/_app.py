@@ -16,15 +16,13 @@ from .._settings import Endpoints, Options
 from .._task_format import KEEP_RESULT
 from .._tasks import Stop, log
 from .._wire import Seconds, invalid, seconds
-from ..errors import InvalidArgument, PermissionDenied
+from ..errors import Error, InvalidArgument, PermissionDenied
 from ._running import Function, Router
 from ._task import Task
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-# Not "default", which is Django's: each worker would fail the other's jobs.
-DEFAULT_QUEUE = "tasks"
 # A failing run blocks the later ones, for half a day with a queue's default.
 PERIODIC_ATTEMPTS = 3
 
@@ -39,22 +37,34 @@ class _Period:
 class App:
     """A set of tasks. It connects at first use, with the arguments of `conclave.connect`.
 
-    If JSON would corrupt a part of an argument, such as a NaN in an optional field, which arrives
-    as None, the task logs one warning. With `strict`, enqueuing raises `TypeError` instead.
+    `queue` is required. It is for the tasks that name none, and no other application may use it.
+
+    If JSON would change a part of an argument, such as a NaN, which arrives as None, enqueuing
+    raises `TypeError`. Such a result is dropped. `strict=False`, here or for one task, allows both.
     """
 
     def __init__(
-        self, endpoints: Endpoints = None, *, strict: bool = False, **options: Unpack[Options]
+        self,
+        endpoints: Endpoints = None,
+        *,
+        queue: str = "",
+        strict: bool = True,
+        **options: Unpack[Options],
     ) -> None:
+        if not queue:
+            raise TypeError(
+                'an App needs a queue that no other application uses, as in App(queue="shop"); '
+                'App(queue="tasks") keeps the jobs that were enqueued without one'
+            )
         self.client = app_client(endpoints, options)
         """The app's client, for locks and everything else."""
         self.aclient: aio.Client = self.client._inner
         """The same client, for asyncio."""
-        self._strict = strict
+        self._queue, self._strict = queue, strict
         self._tasks: dict[str, Task[..., Any]] = {}
         self._periods: dict[str, _Period] = {}
-        # The results so far, while tasks run inline.
-        self._inline: list[bytes] | None = None
+        # The names and results so far, while tasks run inline.
+        self._inline: list[tuple[str, bytes]] | None = None
 
     @overload
     def task(self, function: Callable[P, R], /) -> Task[P, R]: ...
@@ -65,7 +75,8 @@ class App:
         /,
         *,
         name: str | None = None,
-        queue: str = DEFAULT_QUEUE,
+        queue: str | None = None,
+        strict: bool | None = None,
         cron: str | None = None,
         zone: str | None = None,
         every: Seconds | None = None,
@@ -76,12 +87,37 @@ class App:
         """Registers a plain or async function, by default under its own name without the module.
 
         With `cron` (in `zone`, or UTC) or `every`, it also runs periodically, once for all workers.
-        A run is skipped while the previous one is unfinished, unless `key` is empty. Runs have
+        A run is skipped while the previous one is unfinished, unless `key` is None. Runs have
         three attempts by default.
         """
         if function is None:
             return functools.partial(self._register, **options)
         return self._register(function, **options)
+
+    @overload
+    def declare(self, function: Callable[P, R], /) -> Task[P, R]: ...
+
+    @overload
+    def declare(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        queue: str | None = None,
+        strict: bool | None = None,
+        **options: Unpack[JobOptions],
+    ) -> Callable[[Callable[P, R]], Task[P, R]]: ...
+
+    def declare(self, function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
+        """Like `task`, for one that another program runs. The function only gives its signature.
+
+        It can be enqueued, but neither this app's workers nor a direct call run it.
+        """
+        if function is None:
+            return functools.partial(self.declare, **options)
+        if options.keys() & {"cron", "zone", "every"}:
+            raise TypeError("a declared task cannot be periodic; schedule it where it runs")
+        return self._register(function, is_declared=True, **options)
 
     @contextmanager
     def inline(self) -> Iterator[None]:
@@ -156,7 +192,9 @@ class App:
         function: Callable[..., Any],
         *,
         name: str | None = None,
-        queue: str = DEFAULT_QUEUE,
+        queue: str | None = None,
+        strict: bool | None = None,
+        is_declared: bool = False,
         cron: str | None = None,
         zone: str | None = None,
         every: Seconds | None = None,
@@ -170,7 +208,10 @@ class App:
             raise TypeError("this task needs a name: task(name=...)")
         self._check_unused(name, function)
         defaults = JobOptions(keep_result=KEEP_RESULT)
-        registered = Function(name, function, self._strict)
+        registered = Function(
+            name, function, self._strict if strict is None else strict, is_declared
+        )
+        queue = self._queue if queue is None else queue
         task = Task[..., Any](self, registered, queue, defaults | options)
         self._periods.pop(name, None)
         if (cron, zone, every) != (None, None, None):
@@ -192,15 +233,16 @@ class App:
             raise TypeError(f"{first} is already the task {name!r}; give {second} another name=")
 
     def _workload(self, queues: Sequence[str] | None) -> Workload:
-        if not self._tasks:
-            raise invalid("the app has no tasks; import their modules in the app's module")
-        for task in self._tasks.values():
+        tasks = [it for it in self._tasks.values() if not it._function.is_declared]
+        if not tasks:
+            raise invalid("the app has no tasks to run; import their modules in the app's module")
+        for task in tasks:
             task._function.codec.check()
-        known = sorted({task.queue for task in self._tasks.values()})
+        known = sorted({task.queue for task in tasks})
         served = known if queues is None else queues
         for queue in sorted(set(served) - set(known)):
             log.warning("no task uses the queue %r by default; they use %s", queue, known)
-        router = Router({name: task._function for name, task in self._tasks.items()})
+        router = Router({task.name: task._function for task in tasks})
         return Workload(self.aclient, served, router.handlers, lambda: self._schedule(served))
 
     async def _schedule(self, queues: Sequence[str]) -> None:
@@ -212,9 +254,12 @@ class App:
             queue = self.aclient.queue(task.queue)
             try:
                 await queue.schedule(schedule, body, **vars(period), **options)
-            except (InvalidArgument, PermissionDenied) as error:
+            except Error as error:
+                is_final = isinstance(error, InvalidArgument | PermissionDenied)
+                if not is_final and error.reason != "NAME_IN_USE":
+                    raise
                 message = f"the schedule {schedule!r} of task {name!r}: {error}"
-                raise type(error)(message, error.reason) from None
+                raise type(error)(message, error.reason, False, error.metadata) from None
 
 
 def _origin(function: Callable[..., object]) -> str:

@@ -15,10 +15,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+import msgspec.inspect
 
 from .._task_format import Call, check_size
-from .._tasks import log
-from ._round_trip import Loss, is_typed, losses
+from ._round_trip import damage
 
 Decoder = msgspec.json.Decoder[Any]
 # What msgspec raises for a value that does not fit.
@@ -33,7 +33,6 @@ class Codec:
         self._globals = getattr(inspect.unwrap(function), "__globals__", {})
         self._keywords: str | None = None
         self._positional: list[str] = []
-        self._has_warned = False
         for parameter in self._signature.parameters.values():
             if parameter.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
                 raise self._error(f"arguments travel by name, so {parameter} cannot be passed")
@@ -79,9 +78,17 @@ class Codec:
 
     def encode_result(self, value: object) -> bytes:
         try:
-            return _encoder.encode(value)
+            result = _encoder.encode(value)
         except _MISFITS as error:
             raise self._error(f"the result cannot be encoded: {error}") from None
+        if self._strict and value is not None:
+            try:
+                received = self.decode_result(result)
+            except TypeError:
+                # Whoever reads it gets this error.
+                return result
+            self._check_damage("the result", value, received, self._result_decoder)
+        return result
 
     def decode_result(self, result: bytes) -> Any:
         decoder = self._result_decoder
@@ -116,23 +123,17 @@ class Codec:
     def _check_round_trip(self, name: str, sent: object, received: object) -> None:
         if isinstance(sent, bytes) and isinstance(received, str):
             raise self._error(f"argument {name!r}: Expected `str`, got `bytes`")
-        if self._has_warned and not self._strict:
-            return
-        found = self._losses(name, sent, received)
-        for loss in found:
-            if self._strict and not loss.may_be_meant:
-                raise self._error(f"argument {name!r}: {loss.text}")
-        if found and not self._has_warned:
-            self._has_warned = True
-            log.warning("task %r: argument %r: %s", self._name, name, found[0].text)
+        if self._strict:
+            self._check_damage(f"argument {name!r}", sent, received, self._decoder(name))
 
-    def _losses(self, name: str, sent: object, received: object) -> list[Loss]:
+    def _check_damage(self, subject: str, sent: object, received: object, decoder: Decoder) -> None:
+        found = None
         # A value that can travel must not fail here, where the program's own properties run.
         with suppress(Exception):
-            found = list(losses(sent, received))
-            if found and (isinstance(sent, bytes) or self._is_typed[self._decoder(name)]):
-                return found
-        return []
+            found = damage(sent, received, _kind(decoder), _encoder.encode)
+        if found:
+            advice = "change the value or its annotation, or accept that with task(strict=False)"
+            raise self._error(f"{subject}: {found}; {advice}")
 
     def _decoder(self, name: str) -> Decoder:
         return self._decoders.get(name) or self._decoders[self._keywords or name]
@@ -143,10 +144,6 @@ class Codec:
             name: self._decoder_for(f"parameter {name!r}", it.annotation, it.default is None)
             for name, it in self._signature.parameters.items()
         }
-
-    @functools.cached_property
-    def _is_typed(self) -> dict[Decoder, bool]:
-        return {it: is_typed(it.type) for it in self._decoders.values()}
 
     @functools.cached_property
     def _result_decoder(self) -> Decoder:
@@ -202,6 +199,11 @@ def _decode_other(kind: Any, value: object) -> object:
         return kind(value)
     # msgspec checks that it is an instance.
     return value
+
+
+@functools.lru_cache(maxsize=1024)
+def _kind(decoder: Decoder) -> msgspec.inspect.Type:
+    return msgspec.inspect.type_info(decoder.type)
 
 
 _plain_encoder = json.JSONEncoder(allow_nan=False)

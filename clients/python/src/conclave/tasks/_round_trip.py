@@ -1,61 +1,40 @@
-"""Finds what a task's argument would silently lose on its way to the worker.
+"""Finds what a task's argument or result would lose on its way through JSON.
 
-A conversion to the annotated type, as of a tuple to a list or a dict to a dataclass, is no loss.
+The value is decoded again, and compared with the original. A conversion to the annotated type, as
+of a tuple to a list or a dict to a dataclass, is no damage. Where there is no such type, nothing
+has asked for a conversion, so the value must come back equal.
 """
 
 import dataclasses
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import suppress
-from decimal import Decimal
-from typing import Any, NamedTuple
+from typing import Any
 
-import msgspec
-import msgspec.inspect
+from msgspec import inspect as types
 
 _BINARY = bytes | bytearray | memoryview
-_SCALAR = str | int | float | Decimal | _BINARY
+_ARRAYS = (types.CollectionType, types.TupleType, types.NamedTupleType)
+_OBJECTS = (types.DictType, types.TypedDictType, types.DataclassType, types.StructType)
+_ANY = types.AnyType()
+# Stands for an annotation that msgspec does not know, as of a Pydantic model's field.
+_OPAQUE = types.Type()
+
+Encode = Callable[[object], bytes]
+Part = tuple[object, object, types.Type]
 
 
-class Loss(NamedTuple):
-    text: str
-    may_be_meant: bool
-    """Whether the program's own types cause it, as by a validator or an excluded field."""
-
-
-def losses(sent: object, received: object) -> Iterator[Loss]:
-    """Each difference that the annotation did not ask for."""
+def damage(sent: object, received: object, kind: types.Type, encode: Encode) -> str | None:
+    """The first difference that `kind` did not ask for. It has no values, which may be secret."""
     if _is_same(sent, received):
-        return
-    if isinstance(sent, _SCALAR):
-        yield from _scalar_losses(sent, received)
-    elif isinstance(sent, list | tuple) and isinstance(received, list | tuple):
-        for pair in zip(sent, received, strict=False):
-            yield from losses(*pair)
-    elif isinstance(sent, Mapping) and isinstance(received, Mapping):
-        for pair in _values(sent, received):
-            yield from losses(*pair)
-    elif (fields := _fields(sent)) and (kept := _fields(received)):
-        for name in fields:
-            if name in kept:
-                yield from losses(getattr(sent, name, None), getattr(received, name, None))
-            elif isinstance(sent, type(received)):
-                yield Loss(f"{type(sent).__name__} arrives without its field {name!r}", True)
-
-
-def is_typed(kind: object) -> bool:
-    """Whether all parts of a value have a type. Any others are known to arrive as plain JSON."""
-    pending: list[Any] = [msgspec.inspect.type_info(kind)]
-    seen = set()
-    while pending:
-        if isinstance(node := pending.pop(), msgspec.inspect.AnyType):
-            return False
-        if isinstance(node, tuple):
-            pending += node
-        elif isinstance(node, msgspec.Struct) and id(node) not in seen:
-            seen.add(id(node))
-            pending += [getattr(node, name) for name in node.__struct_fields__]
-    return True
+        return None
+    kind = _member(kind, received)
+    if found := _own_damage(sent, received, kind):
+        return found
+    for part in _parts(sent, received, kind, encode):
+        if found := damage(*part, encode):
+            return found
+    return None
 
 
 def _is_same(sent: object, received: object) -> bool:
@@ -65,27 +44,106 @@ def _is_same(sent: object, received: object) -> bool:
     return False
 
 
-def _values(sent: Mapping[Any, Any], received: Mapping[Any, Any]) -> Iterable[tuple[Any, Any]]:
-    """A TypedDict may reorder or drop keys, while other mappings may convert them."""
-    if common := [key for key in sent if key in received]:
-        return [(sent[key], received[key]) for key in common]
-    return zip(sent.values(), received.values(), strict=True) if len(sent) == len(received) else ()
+def _member(kind: types.Type, received: object) -> types.Type:
+    """The member of a union that a value was decoded as, if that has parts."""
+    if isinstance(kind, types.Metadata):
+        return _member(kind.type, received)
+    if isinstance(kind, types.CustomType) and kind.cls is object:
+        return _ANY
+    if not isinstance(kind, types.UnionType):
+        return kind
+    shapes = _ARRAYS if isinstance(received, list | tuple | Set) else _OBJECTS
+    for member in (_member(it, received) for it in kind.types):
+        is_other_struct = isinstance(member, types.StructType) and member.cls is not type(received)
+        if member == _ANY or (isinstance(member, shapes) and not is_other_struct):
+            return member
+    return _OPAQUE
 
 
-def _scalar_losses(sent: object, received: object) -> Iterator[Loss]:
+def _own_damage(sent: object, received: object, kind: types.Type) -> str | None:
+    """For unequal values. Leaves their parts aside."""
+    name, other = type(sent).__name__, type(received).__name__
     if isinstance(sent, _BINARY) and isinstance(received, str):
-        yield Loss("Expected `str`, got `bytes`", False)
-    elif isinstance(sent, str) and isinstance(received, _BINARY):
-        yield Loss("Expected `bytes`, got `str`", False)
-    elif isinstance(sent, float) and not math.isfinite(sent) and received is None:
-        yield Loss(f"JSON has no {sent}", False)
-    elif received is None or (type(received) is type(sent) and repr(received) != repr(sent)):
-        # Not the values, which may be secret.
-        yield Loss(f"a value of type {type(sent).__name__} arrives changed", True)
+        return "Expected `str`, got `bytes`"
+    if isinstance(sent, str) and isinstance(received, _BINARY):
+        return "Expected `bytes`, got `str`"
+    if isinstance(sent, float) and not math.isfinite(sent):
+        return f"JSON has no {sent}"
+    if kind == _ANY and not isinstance(sent, type(received)):
+        return f"a value of type {name} arrives as {other}, since no annotation names its type"
+    if (fields := _fields(sent)) and (kept := _fields(received)):
+        if missing := [it for it in fields if it not in kept]:
+            return f"{name} arrives as {other}, without its field {missing[0]!r}"
+        is_subclass = type(sent) is not type(received) and isinstance(sent, type(received))
+        return f"{name} arrives as {other}" if is_subclass else None
+    if isinstance(sent, Mapping) and isinstance(received, Mapping):
+        has_merged = isinstance(kind, types.DictType | types.AnyType) and len(sent) > len(received)
+        return "two keys of a mapping arrive as one" if has_merged else None
+    if isinstance(received, list | tuple | Set):
+        return None
+    are_numbers = isinstance(sent, int | float) and isinstance(received, int | float)
+    is_changed = type(sent) is type(received) and repr(sent) != repr(received)
+    if received is None or are_numbers or is_changed:
+        return f"a value of type {name} arrives changed"
+    return None
 
 
-def _fields(value: object) -> list[str]:
-    if dataclasses.is_dataclass(value):
-        return [it.name for it in dataclasses.fields(value)]
+def _parts(sent: Any, received: Any, kind: types.Type, encode: Encode) -> Iterator[Part]:
+    """Each part as it was sent and received, with its annotation."""
+    if isinstance(received, list | tuple | Set):
+        if isinstance(sent, list | tuple | Set):
+            yield from _items(sent, received, kind, encode)
+    elif isinstance(sent, Mapping) and isinstance(kind, types.DictType | types.AnyType):
+        key_kind = kind.key_type if isinstance(kind, types.DictType) else _ANY
+        for (key, value), (new_key, new_value) in zip(sent.items(), received.items(), strict=True):
+            yield key, new_key, key_kind
+            yield value, new_value, _kind_of(kind, key)
+    else:
+        before, after = (it if isinstance(it, Mapping) else _fields(it) for it in (sent, received))
+        # A model has validated its own fields, so they need no conversion.
+        is_model = type(sent) is type(received) and hasattr(sent, "model_dump_json")
+        for name in (it for it in before if it in after):
+            yield before[name], after[name], _ANY if is_model else _kind_of(kind, name)
+
+
+def _items(sent: Any, received: Any, kind: types.Type, encode: Encode) -> Iterator[Part]:
+    if not isinstance(received, Set):
+        for index, pair in enumerate(zip(sent, received, strict=False)):
+            yield *pair, _kind_of(kind, index)
+        return
+    # A set has no order, so its items are paired by their JSON. Parsing may respell a scalar.
+    by_json = {encode(it): it for it in received}
+    for item in sent:
+        if (text := encode(item)) in by_json or not isinstance(item, str | int | float):
+            yield item, by_json.get(text), _kind_of(kind, 0)
+
+
+def _kind_of(kind: types.Type, part: Any) -> types.Type:
+    """The annotation of the part with this index or name."""
+    match kind:
+        case types.AnyType():
+            return kind
+        case types.CollectionType():
+            return kind.item_type
+        case types.DictType():
+            return kind.value_type
+        case types.TupleType():
+            return kind.item_types[part]
+    for index, field in enumerate[types.Field](getattr(kind, "fields", ())):
+        if part in (index, field.name):
+            return field.type
+    return _OPAQUE
+
+
+def _fields(value: object) -> dict[str, object]:
+    """Those of a dataclass, or of a class of msgspec, attrs or Pydantic."""
     kind = type(value)
-    return list(getattr(kind, "__struct_fields__", None) or getattr(kind, "model_fields", ()))
+    if dataclasses.is_dataclass(kind):
+        names = [it.name for it in dataclasses.fields(kind)]
+    else:
+        names = [it.name for it in getattr(kind, "__attrs_attrs__", ())]
+        names += getattr(kind, "__struct_fields__", None) or getattr(kind, "model_fields", ())
+    fields = {name: getattr(value, name, None) for name in names}
+    for further in ("__pydantic_extra__", "__pydantic_private__"):
+        fields |= getattr(value, further, None) or {}
+    return fields

@@ -16,13 +16,21 @@ from ._context import context_of, enter, running
 
 
 class Function:
-    """A registered function."""
+    """A registered function. One that `is_declared` only has the signature of a task."""
 
-    def __init__(self, name: str, function: Callable[..., Any], strict: bool) -> None:
+    def __init__(
+        self, name: str, function: Callable[..., Any], strict: bool, is_declared: bool
+    ) -> None:
         self.name, self.function, self.codec = name, function, Codec(name, function, strict)
         self.is_async = inspect.iscoroutinefunction(function)
+        self.is_declared = is_declared
+
+    def check_runnable(self) -> None:
+        if self.is_declared:
+            raise TypeError(f"task {self.name!r} is only declared here, so it cannot run here")
 
     def call(self, arguments: Mapping[str, object]) -> object:
+        self.check_runnable()
         result = self.function(**arguments)
         # A plain decorator may hide a coroutine function.
         result = asyncio.run(result) if inspect.iscoroutine(result) else result
@@ -31,6 +39,7 @@ class Function:
 
     async def acall(self, arguments: Mapping[str, object]) -> object:
         """Only if `is_async`."""
+        self.check_runnable()
         return await self.function(**arguments)
 
 

@@ -9,8 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
+from .._blocking import JobRef as BlockingJobRef
+from .._job_refs import JobRef
 from .._jobs import JobOptions, NewJob, Submitted
-from .._task_format import decode_call
+from .._task_format import decode_call, may_call
 from .._wire import Fence, Seconds, invalid
 from ..errors import JobFailed
 from ._context import Context, running
@@ -37,8 +39,7 @@ class TaskOptions(JobOptions, total=False):
 class Result(Generic[R]):
     """An enqueued task. `Task.result` recreates it from `number`, in any process.
 
-    `get` and `cancel` reach the job of that number in any queue. For a number from a user, such as
-    one in a URL, use `Queue.job`, which sees only one queue and also has the job's status.
+    A job of another queue, or a call of another task, counts as gone.
     """
 
     def __init__(self, task: "Task[..., Any]", job: Submitted, inline: bytes | None = None) -> None:
@@ -52,36 +53,36 @@ class Result(Generic[R]):
         """Waits for the return value, also through retries.
 
         Raises `WaitTimeout`, or `JobFailed` if the job is dead or cancelled, or if its result was
-        too large, could not be encoded or is not kept.
+        too large, would not survive JSON or is not kept.
         """
         if self._inline is not None:
             return self._decode(self._inline)
-        queue = self._task._app.client.queue(self._task.queue)
-        return self._decode(queue.result(self.number, wait=timeout))
+        return self._decode(BlockingJobRef(self._job()).result(timeout))
 
     async def aget(self, timeout: Seconds | None = None) -> R:
         """`get` for asyncio."""
         if self._inline is not None:
             return self._decode(self._inline)
-        queue = self._task._app.aclient.queue(self._task.queue)
-        return self._decode(await queue.result(self.number, wait=timeout))
+        return self._decode(await self._job().result(timeout))
 
     def cancel(self) -> bool:
         """Deletes the job and tells its worker, unless it is done. Returns whether it did."""
-        app, queue = self._task._app, self._task.queue
-        return self._inline is None and app.client.queue(queue).cancel(self.number)
+        return self._inline is None and BlockingJobRef(self._job()).cancel()
 
     async def acancel(self) -> bool:
         """`cancel` for asyncio."""
-        app, queue = self._task._app, self._task.queue
-        return self._inline is None and await app.aclient.queue(queue).cancel(self.number)
+        return self._inline is None and await self._job().cancel()
 
     def __repr__(self) -> str:
         return f"<Result of task {self._task.name!r}, job {self.number}>"
 
+    def _job(self) -> JobRef:
+        queue = self._task._app.aclient.queue(self._task.queue)
+        return JobRef(queue, self.number, functools.partial(may_call, self._task.name))
+
     def _decode(self, result: bytes) -> R:
         if not result:
-            message = f"job {self.number} is done, but kept no result"
+            message = f"job {self.number} is done, but kept no result; give the task a keep_result"
             raise JobFailed(message, "RESULT_DROPPED")
         return cast(R, self._task._function.codec.decode_result(result))
 
@@ -99,6 +100,7 @@ class Task(Generic[P, R]):
         NewJob(queue, b"", **options)
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        self._function.check_runnable()
         return cast(Callable[P, R], self._function.function)(*args, **kwargs)
 
     def using(self, **options: Unpack[TaskOptions]) -> Self:
@@ -163,12 +165,12 @@ class Task(Generic[P, R]):
     def result(self, number: int) -> Result[R]: ...
 
     def result(self, number: int) -> Result[Any]:
-        """The result of the job with this number, in any queue and of any task. Makes no call."""
+        """The result of this task's job with this number, in this task's queue. Makes no call."""
         if (inline := self._app._inline) is None:
             return Result(self, Submitted(number, False))
-        if not 1 <= number <= len(inline):
+        if not 1 <= number <= len(inline) or inline[number - 1][0] != self.name:
             raise JobFailed(f"job {number} has not run inline", "NOT_FOUND")
-        return Result(self, Submitted(number, False), inline[number - 1])
+        return Result(self, Submitted(number, False), inline[number - 1][1])
 
     def __repr__(self) -> str:
         return f"<Task {self.name!r} in {self.queue!r}>"
@@ -183,7 +185,7 @@ class Task(Generic[P, R]):
         result, results = self._function.codec.encode_result(value), self._app._inline
         with _numbering:
             results = [] if results is None else results
-            results.append(result)
+            results.append((self.name, result))
             return Result(self, Submitted(len(results), False), result)
 
     def _inline_context(self) -> Context:

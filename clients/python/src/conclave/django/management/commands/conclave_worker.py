@@ -33,6 +33,9 @@ class Command(BaseCommand):
                 connection.close()
         # A test that calls this command cannot drop its database while threads are connected.
         workload = backend._workload(queues, keeps_connections=self._called_from_command_line)
+        if flags["drain"] and workload.put_pending:
+            # A `TestCase` never commits.
+            workload.put_pending()
         if code := _command.run(workload, flags, may_exit=self._called_from_command_line):
             sys.exit(code)
 

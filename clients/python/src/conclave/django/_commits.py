@@ -1,0 +1,48 @@
+"""Postpones the put of a task until its transaction commits.
+
+Otherwise the task of a transaction that is rolled back would run, and that of a committed one could
+start before its rows exist. A put waits for each database on which this thread is inside `atomic`.
+A `TestCase` never commits, so a drain puts what is pending.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from django.db import connections
+
+
+@dataclass(eq=False)
+class _Commit:
+    """The callback for one database. Django drops it at a rollback, also of a savepoint."""
+
+    backend: str
+    awaited: set["_Commit"]
+    put: Callable[[], object]
+
+    def __call__(self) -> None:
+        # A test may run it too, with `captureOnCommitCallbacks`.
+        if self in self.awaited:
+            self.awaited.remove(self)
+            if not self.awaited:
+                self.put()
+
+
+def in_transaction() -> list[Any]:
+    """This thread's connections that are inside `atomic`."""
+    return [it for it in connections.all(initialized_only=True) if it.in_atomic_block]
+
+
+def put_at_commit(backend: str, put: Callable[[], object]) -> None:
+    awaited: set[_Commit] = set()
+    for connection in in_transaction():
+        awaited.add(commit := _Commit(backend, awaited, put))
+        connection.on_commit(commit)
+
+
+def put_pending(backend: str) -> None:
+    """Acts as if the transactions of this thread had committed, for one backend's tasks."""
+    for connection in in_transaction():
+        for _, callback, _ in list(connection.run_on_commit):
+            if isinstance(callback, _Commit) and callback.backend == backend:
+                callback()
