@@ -207,17 +207,15 @@ def test_another_cancellation_is_not_taken_for_the_loss(
             try:
                 await asyncio.Event().wait()
             finally:
-                holder.cancel()
+                assert (task := asyncio.current_task()) and task.cancel()
                 await asyncio.sleep(0)
 
     async def main() -> None:
-        nonlocal holder
         async with aio.connect(cluster.endpoints) as client:
             holder = asyncio.create_task(hold(client))
             await asyncio.wait([holder], timeout=WAIT)
             assert holder.cancelled()
 
-    holder: asyncio.Task[None]
     asyncio.run(main())
 
 
@@ -246,4 +244,5 @@ def test_despite_loss_postpones_the_cancellation(
                 await client.slots(name, 1).serve(work, stop=stop)
 
     asyncio.run(asyncio.wait_for(main(), WAIT))
-    assert other.counter(name).get() == 1
+    # A slot may be granted again before its member notices the stop.
+    assert other.counter(name).get() >= 1

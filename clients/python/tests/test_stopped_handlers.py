@@ -127,10 +127,11 @@ def test_a_late_report_of_a_taken_job_frees_its_place(
     queue.put("", group="ann")
     [job] = queue.take()
     queue.cancel(job.number)
-    assert queue.stats().stopping == 1
+    queue.put("", group="ann")
+    assert not queue.take(wait=0)
     with pytest.raises(ClaimLost):
         job.complete(then=[NewJob(name, "")] * then)
-    assert queue.stats().stopping == 0
+    assert queue.take(wait=0)
 
 
 def test_a_drain_goes_on_behind_a_cancelled_job(client: Client, name: str) -> None:

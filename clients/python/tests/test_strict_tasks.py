@@ -101,7 +101,7 @@ def echoing(kind: object, app: App | None = None, **options: Any) -> Any:
         (frozenset[Payment], {Refund(Decimal(1), "late")}, "Refund arrives changed"),
         (Stamped, Stamped(), "str arrives changed"),
         (Order, Order(coupon="free"), "str arrives changed"),
-        (Order, Order(extra={"id": ID}), "UUID arrives as str"),
+        (Order, Order(coupon="", extra={"id": ID}), "UUID arrives as str"),
         (Any, {7: 100}, f"int arrives as str, {UNTYPED}"),
         (Any, [(1, 2)], f"tuple arrives as list, {UNTYPED}"),
         (object, {1, 2}, "set"),

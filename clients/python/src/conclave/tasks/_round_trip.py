@@ -128,8 +128,9 @@ def _kind_of(kind: types.Type, part: Any) -> types.Type:
         case types.DictType():
             return kind.value_type
         case types.TupleType():
-            return kind.item_types[part]
-    for index, field in enumerate[types.Field](getattr(kind, "fields", ())):
+            return kind.item_types[int(part)]
+    fields: tuple[types.Field, ...] = getattr(kind, "fields", ())
+    for index, field in enumerate(fields):
         if part in (index, field.name):
             return field.type
     return _OPAQUE
