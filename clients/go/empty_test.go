@@ -34,14 +34,14 @@ func (c *counted) MarshalJSON() ([]byte, error) {
 // encodesAs checks value as an argument and as a result.
 func encodesAs(t *testing.T, value any, want string) {
 	t.Helper()
-	task := conclave.NewTask[map[string]any, any]("t", "q")
+	task := conclave.NewTask[map[string]any, any]("t", "q").Lenient()
 	job := must(task.Job(map[string]any{"v": value}))(t)
 	equal(t, string(job.Body), `{"task":"t","args":{"v":`+want+`}}`)
 	equal(t, string(outcomeOf(t, value).Result), want)
 }
 
 func outcomeOf(t *testing.T, result any) conclavetest.Outcome {
-	task := conclave.NewTask[none, any]("t", "q")
+	task := conclave.NewTask[none, any]("t", "q").Lenient()
 	route := task.Handle(func(context.Context, *conclave.Job, none) (any, error) { return result, nil })
 	return conclavetest.NewAttempt(must(task.Job(none{}))(t)).Run(t.Context(), conclave.Router(route))
 }

@@ -280,7 +280,7 @@ func TestMinimumHoldOutlastsTheReleaseAndNeverWaits(t *testing.T) {
 	client, _ := lasting(t, shared.Config)
 	outer := must(client.Lock(ctx, name+"-outer"))(t)
 	ok(t, must(client.Lock(outer.Context(), name, conclave.AtLeast(24*time.Hour)))(t).Unlock(ctx))
-	is(t, errOf(client.Lock(ctx, name, conclave.AtLeast(time.Nanosecond))), conclave.ErrLockHeld)
+	is(t, errOf(client.Lock(ctx, name, conclave.AtLeast(time.Millisecond))), conclave.ErrLockHeld)
 }
 
 func TestMinimumHoldRejectsBadInput(t *testing.T) {

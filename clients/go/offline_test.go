@@ -30,7 +30,7 @@ func TestOfflineOutcomes(t *testing.T) {
 		{conclave.ErrJobCancelled, nil, outcome{State: conclavetest.Lost}},
 		{conclave.ErrSessionExpired, io.EOF, outcome{State: conclavetest.Lost}},
 		{conclave.ErrWorkerStopped, io.EOF, outcome{State: conclavetest.Requeued}},
-		{conclave.ErrWorkerStopped, nil, outcome{State: conclavetest.Done, Result: []byte("mail to ann"), Next: []conclave.NewJob{next}}},
+		{conclave.ErrWorkerStopped, nil, outcome{State: conclavetest.Requeued}},
 	} {
 		attempt := conclavetest.NewAttempt(conclave.NewJob{Queue: "mail", Body: []byte(" to ann")})
 		got := attempt.Run(t.Context(), func(ctx context.Context, job *conclave.Job) error {

@@ -144,7 +144,7 @@ func TestJobsOfBatchesAreNotMerged(t *testing.T) {
 		eventually(t, func() bool { return s.info().Ready == i+1 })
 	}
 	for i := range uint64(conclave.MergedCallsMax + 1) {
-		s.put(s.ctx, conclave.NewJob{After: []string{s.name}})
+		s.put(s.ctx, conclave.NewJob{After: []string{s.name}, AllowEmpty: true})
 		eventually(t, func() bool { return s.info().Held == i+1 })
 	}
 	s.proxy.cut()

@@ -71,9 +71,10 @@ func TestArgumentsThatWouldNotArriveAreRejected(t *testing.T) {
 }
 
 func TestArgumentsThatArriveAreAccepted(t *testing.T) {
+	type day struct{ time.Time }
 	type arguments struct {
 		Sent    time.Time
-		Day     struct{ time.Time }
+		Day     day
 		Sum     big.Int
 		Address netip.Addr
 		IP      net.IP
@@ -89,7 +90,7 @@ func TestArgumentsThatArriveAreAccepted(t *testing.T) {
 	message := &pb.Guard{Name: "db"}
 	must(proto.Marshal(message))(t) // That sets its unexported fields.
 	must(conclave.NewTask[arguments, none]("t", "q").Job(arguments{
-		Sent: time.Now(), Day: struct{ time.Time }{time.Now()}, Sum: *big.NewInt(1), Address: netip.IPv6Loopback(),
+		Sent: time.Now(), Day: day{time.Now()}, Sum: *big.NewInt(1), Address: netip.IPv6Loopback(),
 		IP: net.IP{10, 0, 0, 1}, Bytes: []byte{0xff}, ByID: map[int]int{7: 100}, Message: message, Skipped: "\xff", cache: 1,
 		Plain: map[string]any{"a": []string{"b"}, "n": 1.5, "raw": json.RawMessage("{}"), "none": nil},
 	}))(t)

@@ -44,7 +44,7 @@ func awaitCensus(t *testing.T, ctx context.Context, q conclave.Queue, want censu
 func TestOtherJobsFlowBesideASuspect(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
-	doom(t, ctx, name, 2, "first", "second")()
+	doom(t, ctx, name, 3, "first", "second")()
 	awaitCensus(t, ctx, q, census{ready: 2})
 	jobs := step(t, ctx, q, 4)
 	suspect := receive(t, jobs)
@@ -58,7 +58,7 @@ func TestOtherJobsFlowBesideASuspect(t *testing.T) {
 func TestStoppedWorkerGivesBackASuspectThatHasNotStarted(t *testing.T) {
 	ctx, name := begin(t)
 	r := newRemote(t, ctx, name)
-	lose := doom(t, ctx, name, 2, "", "")
+	lose := doom(t, ctx, name, 3, "", "")
 	working, cancel := context.WithCancel(ctx)
 	stop := work(t, working, r.queue, func(context.Context, *conclave.Job) error { return nil }, conclave.Concurrency(2))
 	awaitCensus(t, ctx, r.direct, census{claimed: 2, takes: 1})

@@ -18,7 +18,7 @@ const applyVersion020 = 11
 
 // require020 fails unless the cluster's upgrade to 0.2.0 is finished. feature names what needs it.
 func require020(ctx context.Context, conn caller, feature string) error {
-	conn.isRead = true
+	conn.isRead, conn.isMultiplexed = true, false // A channel does not serve the status.
 	for started := time.Now(); ; sleep(ctx, backoff(20)) {
 		status, err := pb.NewClusterClient(conn).Status(ctx, &pb.StatusRequest{})
 		if err != nil || status.ApplyVersion >= applyVersion020 {
