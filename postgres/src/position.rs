@@ -5,7 +5,7 @@
 //!
 //! So each put also replaces one job in a queue of the relay's own, whose body names the rows: the
 //! *position*. A put is atomic, so the position names a row only if its job was put. A relay
-//! deletes the rows of the position before it puts again. That job is delayed by a century, so no
+//! deletes the rows of the position before it puts again. That job is delayed by ten years, so no
 //! worker takes it, and neither the console nor an alert counts it as waiting.
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::row::{Row, by_queue};
 
-const CENTURY: Duration = Duration::from_secs(36_500 * 86_400);
+const DECADE: Duration = Duration::from_secs(3_650 * 86_400);
 /// The client would retry a call for as long as its session lives.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const EMPTY: &str = "[]";
@@ -61,5 +61,5 @@ pub(crate) async fn read(client: &Client, own: &Queue) -> Result<String, Error> 
 fn job(position: &str) -> NewJob {
     NewJob::new(position.to_owned())
         .key("position")
-        .delay(CENTURY)
+        .delay(DECADE)
 }

@@ -17,7 +17,7 @@ pub(crate) struct Row {
     pub(crate) options: String,
 }
 
-/// Times are in milliseconds. To Conclave too, a zero or an empty string means "not set".
+/// Times are in milliseconds. A zero or an empty string means "not set".
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Options {
@@ -43,14 +43,18 @@ impl Row {
         let options: Options = serde_json::from_str(&self.options).map_err(invalid)?;
         let mut job = NewJob::new(self.body.clone())
             .queue(&self.queue)
-            .group(options.group)
             .priority(options.priority)
             .due(UNIX_EPOCH + Duration::from_millis(options.at))
-            .key(options.unique)
             .keep_key(Duration::from_millis(options.unique_for))
             .attempts(options.attempts)
             .attempt_timeout(Duration::from_millis(options.timeout))
             .keep_result(Duration::from_millis(options.keep_result));
+        if !options.group.is_empty() {
+            job = job.group(options.group);
+        }
+        if !options.unique.is_empty() {
+            job = job.key(options.unique);
+        }
         if options.replace {
             job = job.replace();
         }

@@ -1,5 +1,6 @@
 """What Conclave rejects waits in the outbox, and everything else goes on."""
 
+import json
 import re
 import signal
 
@@ -103,6 +104,26 @@ def test_a_row_above_the_servers_limit(db: Database, cluster: Cluster, relay: St
     db.sql("DELETE FROM conclave.outbox WHERE uuid = %s", uuid)
     db.await_rows()
     assert cluster.bodies("mail") == ["before", *padded, "after"]
+
+
+def test_a_row_with_the_key_of_a_dead_job(
+    db: Database, cluster: Cluster, relay: StartRelay
+) -> None:
+    cluster.cli("queue put mail dead --group ann --unique bill")
+    job = json.loads(cluster.cli("queue take mail -o json"))
+    cluster.cli(f"queue nack {job['number']} {job['token']} --dead")
+    db.enqueue("mail", "before")
+    (uuid,) = db.enqueue("mail", "again", unique="bill")
+    db.enqueue("mail", "after")
+    db.enqueue("news", "other")
+    relay().await_line("a row waits", uuid, "dead")
+    db.await_rows(1)
+    assert cluster.bodies("mail") == ["dead", "before", "after"]
+    assert cluster.bodies("news") == ["other"]
+    cluster.cli(f"queue cancel {job['number']}")
+    db.sql("UPDATE conclave.outbox SET retry_at = retry_at - interval '1 minute'")
+    db.await_rows()
+    assert cluster.bodies("mail") == ["before", "after", "again"]
 
 
 def test_edited_rows_are_retried(db: Database, cluster: Cluster, relay: StartRelay) -> None:

@@ -1,6 +1,7 @@
 //! The driver of the Rust client.
 
 mod owners;
+mod safe_calls;
 mod timestamps;
 
 use std::{
@@ -11,14 +12,14 @@ use std::{
 };
 
 use conclave_client::{
-    Client, Error, Job, JobOutcome, Leadership, LockGuard, LossReason, NewJob, Next, Pin, Session,
+    Client, Error, Job, Leadership, LockGuard, LossReason, NewJob, Next, Pin, Session,
     SessionOptions,
 };
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, stdin},
     sync::watch,
     task::AbortHandle,
-    time::{sleep, timeout},
+    time::sleep,
 };
 
 enum Grant {
@@ -174,21 +175,17 @@ impl Driver {
                 });
                 return tried.await;
             }
-            [_, "result", job, limit] => {
-                let queues = self.client.queues();
-                let outcome = timeout(millis(limit), queues.wait(job.parse().unwrap())).await;
-                return match outcome.map_err(|_| Error::WaitTimedOut)?? {
-                    JobOutcome::Done(result) => Ok(String::from_utf8_lossy(&result).into_owned()),
-                    outcome => panic!("{outcome:?}"),
-                };
-            }
             [_, "fill", queue, bytes] => {
                 let body = vec![b'x'; bytes.parse().unwrap()];
                 let put = self.session().await?.queue(queue).put(body).await;
                 return put.map(|put| put.number.to_string());
             }
             [_, verb @ ("cancel" | "redrive"), queue, text] => {
-                let search = self.client.queues().find(queue).body(text.to_owned());
+                let search = self
+                    .client
+                    .queues()
+                    .find(queue)
+                    .body_contains(text.to_owned());
                 let done = match verb {
                     "cancel" => search.cancel_with(None, |_| ()).await?,
                     _ => search.redrive_with(None, |_| ()).await?,
@@ -211,7 +208,7 @@ impl Driver {
                 outer.lock(second).await?.release().await?;
                 outer.release().await?;
             }
-            _ => return self.run_as_owner(words).await,
+            _ => return self.run_safe_call(words).await,
         }
         Ok(String::new())
     }
@@ -235,12 +232,18 @@ impl Driver {
 
     async fn handle(self: Arc<Self>, job: Job) -> Result<Next, Failure> {
         let body = String::from_utf8_lossy(job.body()).into_owned();
-        let millis = match body.split_once(' ').unwrap_or((&body, "")) {
-            ("sleep", millis) => millis.parse().unwrap(),
+        let time = match body.split_once(' ').unwrap_or((&body, "")) {
+            ("sleep", time) => millis(time),
             ("crash", _) => panic!("the handler crashed"),
             ("exit", _) => {
                 sleep(Duration::from_millis(300)).await;
                 process::exit(1)
+            }
+            ("linger", time) => return self.linger(job, millis(time)).await,
+            ("lock", name) => {
+                let lock = self.client.lock(name).await?;
+                self.count(format!("{}-locked", job.queue())).await?;
+                return Ok(lock.release().await.map(Next::from)?);
             }
             ("hang", _) => future::pending().await,
             ("wrap", _) => return Err(Outer(Some(io::Error::other("inner"))).into()),
@@ -251,7 +254,7 @@ impl Driver {
         // In a task of its own, since a lost session drops the handler.
         let watched = tokio::spawn(async move {
             tokio::select! {
-                () = sleep(Duration::from_millis(millis)) => Ok(Next::result("done")),
+                () = sleep(time) => Ok(Next::result("done")),
                 _ = job.cancelled() => {
                     self.session().await?.counter(name).add(1).await.map(|_| Next::default())
                 }
@@ -335,6 +338,9 @@ fn reason(error: Error) -> String {
     match error {
         Error::NotHolder { .. } => "NOT_HOLDER".to_owned(),
         Error::SessionLost(reason) => loss(reason),
+        Error::Server { reason, message } if reason == "RESULT_DROPPED" => {
+            format!("{reason} {message}")
+        }
         Error::Server { reason, .. } => reason,
         Error::InvalidArgument { reason, message } => format!("{reason} {message}"),
         Error::WaitTimedOut => "WAIT_TIMEOUT".to_owned(),

@@ -3,7 +3,7 @@
 
 use std::{cell::Cell, collections::BTreeMap, env, time::Duration};
 
-use conclave_client::{Client, QueuePolicy, QueueSettings, Session};
+use conclave_client::{Client, QueuePolicy, Session};
 use conclave_harness::Cluster;
 use conclave_testkit::{eventually, ready};
 use futures_util::future::join_all;
@@ -173,7 +173,7 @@ async fn all_languages_lose_no_job_and_make_no_stale_write() {
     };
     run.client
         .queues()
-        .set_policy("in", policy, QueueSettings::default())
+        .configure("in", policy)
         .await
         .unwrap();
     let ((), writes) = tokio::join!(

@@ -17,6 +17,7 @@ mod conformance;
 mod locks {
     mod barriers;
     mod command;
+    mod forced_release;
     mod minimum_hold;
     mod modes;
     mod sets;
@@ -38,9 +39,11 @@ mod jobs {
     mod backlog;
     mod claims;
     mod command;
+    mod dependencies;
     mod groups;
     mod groups_commands;
     mod merging;
+    mod mistakes;
     mod ordering;
     mod ordering_recovery;
     mod policies;
@@ -49,6 +52,7 @@ mod jobs {
     mod several_queues;
     mod status;
     mod status_commands;
+    mod stopping;
     mod tasks;
     mod trace_context;
     mod work_command;
@@ -69,6 +73,7 @@ mod keys {
     mod configuration;
     mod counters;
     mod large_requests;
+    mod mistakes;
     mod namespaces;
     mod sequences;
     mod streams;
@@ -85,6 +90,7 @@ mod services {
 /// What the Rust client does for all primitives alike.
 mod rust_client {
     mod log_spans;
+    mod lost_blocks;
     mod proxy_errors;
     mod runtimes;
     mod service;

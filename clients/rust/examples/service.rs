@@ -131,7 +131,7 @@ async fn primes(State(app): State<App>, Path(below): Path<u64>) -> Reply {
             .primes
             .put(COUNT_PRIMES.job(&Numbers { below })?)
             .await?;
-        let count = COUNT_PRIMES.result(&app.client, job.number).await?;
+        let count = COUNT_PRIMES.result(&app.primes, job.number).await?;
         Ok(format!("{count}\n"))
     };
     reply(timeout(REQUEST_TIMEOUT, counted).await)

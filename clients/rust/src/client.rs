@@ -323,8 +323,9 @@ impl Client {
     }
 
     /// Forcibly releases a lock or leadership, and notifies the holder of the reason. With a token,
-    /// the call ends only the grant with that token, and is safe to retry. If the holder requested
-    /// a lock-delay, the delay starts now.
+    /// the call ends only the grant with that token, and is safe to retry. The token is stale at once,
+    /// but the successor waits until the holder has stopped, for at most its TTL or 30 seconds,
+    /// whichever is less. A longer lock-delay applies instead.
     ///
     /// # Errors
     /// [`Error::NotHeld`] if the lock is not held, [`Error::NotHolder`] if it is held with another
@@ -339,8 +340,8 @@ impl Client {
         self.take(name, reason, token, false).await
     }
 
-    /// Like [`Client::force_release`], but frees the lock immediately: it starts no lock-delay, and
-    /// ends an active one.
+    /// Like [`Client::force_release`], but frees the lock immediately: it waits neither for the holder
+    /// to stop nor for a lock-delay, and ends such a wait.
     ///
     /// # Errors
     /// As [`Client::force_release`].

@@ -17,6 +17,7 @@
 //! registered service. Operations on a prefix leave such keys alone, and nothing here binds or
 //! unbinds a key.
 
+mod entries;
 mod error;
 mod export;
 mod format;
@@ -26,11 +27,8 @@ mod plan;
 mod rollback;
 mod scan;
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
-
 pub use self::{
+    entries::Entries,
     error::ConfigError,
     export::Export,
     format::{FILE_BYTES_MAX, Format, FormatError, VALUES_MAX},
@@ -39,6 +37,3 @@ pub use self::{
     plan::{CHANGES_MAX, Changes, Plan},
     rollback::Rollback,
 };
-
-/// Keys, relative to a prefix, with their values.
-pub type Entries = BTreeMap<Bytes, Bytes>;

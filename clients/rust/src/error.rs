@@ -50,7 +50,8 @@ pub enum Error {
         /// What is wrong with the certificate or the CA.
         message: String,
     },
-    /// The request exceeds a limit or is malformed.
+    /// The request exceeds a limit or is malformed. For a job, the reason may also be `KEY_OF_DEAD_JOB`
+    /// or `UNKNOWN_BATCH`.
     #[error("{message}")]
     InvalidArgument {
         /// A stable, machine-readable reason, such as `INVALID_NAME`.
@@ -120,7 +121,8 @@ pub enum Error {
         /// A human-readable message.
         message: String,
     },
-    /// The claims on these jobs are stale: the jobs were completed, deleted or reassigned.
+    /// The claims on these jobs are stale: the jobs were completed, deleted or reassigned. A wait
+    /// inside a job's handler also ends with this once the job has to stop.
     #[error("{}: stale claim: completed, deleted or reassigned", listed(.jobs))]
     ClaimLost {
         /// The job numbers.
@@ -165,7 +167,8 @@ pub enum Error {
     )]
     RuntimeStopped,
     /// [`LockRequest::run`](crate::LockRequest::run) had the lock, but lost it before the release. Its
-    /// function may have run in part or in full.
+    /// function may have run in part or in full. Inside the function of a lock, a leader or a slot, this
+    /// is also the error of a write after the loss, which was not sent.
     #[error("the lock was lost while its function ran: {message}")]
     #[non_exhaustive]
     LockLost {
@@ -173,7 +176,7 @@ pub enum Error {
         message: String,
     },
     /// Any other server error. The reason `UPGRADE_UNFINISHED` means that the servers are too old: this
-    /// client needs 0.1.7 or later.
+    /// client needs 0.1.7 or later, and 0.2.0 for the few calls that say so.
     #[error("{reason}: {message}")]
     Server {
         /// A stable, machine-readable reason, or the gRPC code.
@@ -432,10 +435,14 @@ fn rejection(reason: &str, message: String, details: &HashMap<String, String>) -
         "SESSION_CLOSED" => Error::SessionLost(LossReason::SessionClosed),
         "SESSION_SUPERSEDED" | "ATTACHMENT_CHANGED" => Error::SessionLost(LossReason::Superseded),
         "SESSION_REVOKED" => Error::SessionLost(LossReason::Revoked),
-        _ if reason.starts_with("INVALID_") => Error::InvalidArgument {
-            reason: reason.to_owned(),
-            message,
-        },
+        _ if reason.starts_with("INVALID_")
+            || matches!(reason, "KEY_OF_DEAD_JOB" | "UNKNOWN_BATCH") =>
+        {
+            Error::InvalidArgument {
+                reason: reason.to_owned(),
+                message,
+            }
+        }
         _ => Error::Server {
             reason: reason.to_owned(),
             message,

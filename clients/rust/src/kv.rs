@@ -310,6 +310,7 @@ impl Kv {
     /// [`Error::Compacted`] if history was already compacted to that revision; [`Error::Server`]
     /// with `OUT_OF_RANGE` for a future revision.
     pub async fn compact(&self, revision: i64, physical: bool) -> Result<(), Error> {
+        self.transport.allow_write()?;
         let request = pb::CompactionRequest { revision, physical };
         let call = |line: Line| {
             let mut kv = client(line.clone());

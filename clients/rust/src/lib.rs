@@ -77,6 +77,8 @@
 //!   its locks. [`ClientBuilder::runtime`] changes that.
 //! - A request with a request ID is retried until its outcome is known or the session has ended.
 //! - A write without a request ID is retried only if the previous attempt definitely had no effect.
+//! - Once its grant is known to be lost, the function of a lock, a leader or a slot writes nothing
+//!   more through that client, except in [`despite_loss`].
 //! - A dropped guard, claim or pending request is released or cancelled in the background. A program
 //!   that exits first leaves it until the session expires, so prefer [`LockRequest::run`] in `main`.
 //!
@@ -124,7 +126,6 @@ pub use builder::ClientBuilder;
 pub use bytes::Bytes;
 pub use cache::{Cache, CacheSnapshot};
 pub use client::{Client, ServerStatus};
-pub use conclave_proto::v1::SetQueuePolicyRequest as QueueOptions;
 pub use conclave_proto::v1::history_event::Subject as HistorySubject;
 pub use conclave_proto::v1::job_info::Status as JobStatus;
 pub use conclave_proto::v1::{
@@ -161,11 +162,11 @@ pub use primitives::slots::{Slot, Slots};
 pub use primitives::transfer::Transfer;
 pub use queue::admin::{
     BatchProgress, ChangeProgress, GroupLimits, GroupSearch, JobSearch, LargestGroups, QueueAdmin,
-    Redriven, Rule, SetQueuePolicyRequest,
+    QueueOptions, Redriven, Rule,
 };
 pub use queue::job::{Claim, Job};
 pub use queue::job_ref::JobRef;
-pub use queue::outcome::{ClaimEnd, JobOutcome};
+pub use queue::outcome::{ClaimEnd, JobOutcome, WaitError};
 pub use queue::set::QueueSet;
 pub use queue::trace::TraceContext;
 pub use queue::work::{Next, Worker};
@@ -176,6 +177,7 @@ pub use session::resume::{Candidacy, Resumed, Waiting};
 pub use session::state as session_state;
 pub use session::{Session, SessionOptions};
 pub use session_state::{FAILOVER_TTL_MIN, LossReason, Status};
+pub use transport::block::despite_loss;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -11,6 +11,7 @@ mod new_job;
 pub(crate) mod outcome;
 pub(crate) mod progress;
 pub(crate) mod set;
+pub(crate) mod stop;
 mod take;
 pub(crate) mod trace;
 pub(crate) mod work;
@@ -26,7 +27,7 @@ use prost::Message;
 
 use self::trace::TraceContext;
 use self::{
-    admin::QueueAdmin,
+    admin::{QueueAdmin, Rule},
     job::{Claim, Finish},
     job_ref::JobRef,
     set::QueueSet,
@@ -34,7 +35,7 @@ use self::{
 };
 pub use self::{new_job::NewJob, take::Take};
 use crate::{
-    error::{Error, joined},
+    error::{Error, invalid, joined},
     session::{
         Core, Session,
         idempotent::{despite_rejected_login, execute, execute_now, long_poll},
@@ -63,6 +64,8 @@ const JOBS_MAX: usize = 1_000;
 const JOBS_BYTES_MAX: usize = 5 << 18;
 /// The timeout for a call of the maximum size.
 const LONG_CALL: Duration = Duration::from_secs(5);
+/// The longest delay, as in the cluster's rule for new jobs.
+const DELAY_MAX: Duration = Duration::from_secs(20 * 366 * 86_400);
 
 /// A handle to a job queue. The queue exists as soon as it has a job. A handle from
 /// [`Client::queue`](crate::Client::queue) outlasts outages, and one from [`Session::queue`] ends with
@@ -134,6 +137,7 @@ impl Queue {
     /// Looks up the session for one call.
     async fn bind(&self) -> Result<BoundQueue, Error> {
         self.source.namespace().allow_queues()?;
+        self.source.transport().allow_write()?;
         Ok(BoundQueue {
             session: self.source.session().await?,
             name: self.name.clone(),
@@ -178,7 +182,7 @@ impl Queue {
     ///
     /// # Errors
     /// [`Error::QueueFull`], [`Error::DependencyCycle`], and [`Error::InvalidArgument`] if a limit
-    /// is exceeded or a job's options conflict.
+    /// is exceeded, a job's options conflict, a dead job has its key, or a batch that it awaits is unknown.
     pub async fn put_all<J: Into<NewJob>>(
         &self,
         jobs: impl IntoIterator<Item = J>,
@@ -189,14 +193,33 @@ impl Queue {
 
     /// Refers to a job of this queue, to read its status, wait for it or cancel it. Sends no request.
     pub fn job(&self, number: u64) -> JobRef {
-        let queues = match &self.source {
+        JobRef::new(self.admin(), self.name.clone(), number)
+    }
+
+    /// Schedules a recurring job in this queue; see [`QueueAdmin::schedule`].
+    pub async fn schedule(
+        &self,
+        name: &str,
+        rule: Rule,
+        job: impl Into<NewJob>,
+    ) -> Result<(), Error> {
+        let job = job.into().checked(&self.name)?;
+        self.admin().declare_job(name, rule, job).await.map(drop)
+    }
+
+    /// Deletes a schedule, unless it belongs to another queue. Needs servers of 0.2.0.
+    pub async fn unschedule(&self, name: &str) -> Result<(), Error> {
+        self.admin().unschedule_in(Some(&self.name), name).await
+    }
+
+    fn admin(&self) -> QueueAdmin {
+        match &self.source {
             SessionSource::Fixed(session) => {
                 let core = session.core();
                 QueueAdmin::new(Arc::clone(core.transport()), core.namespace.clone())
             }
             SessionSource::Shared(client) => client.queues(),
-        };
-        JobRef::new(queues, self.name.clone(), number)
+        }
     }
 
     /// Once awaited, claims a job, waiting for one as long as the session lives.
@@ -267,6 +290,7 @@ async fn attempt_put(
     jobs: Vec<v1::NewJob>,
     guard: Option<Guard>,
 ) -> Result<v1::PutJobsResponse, Failed> {
+    require_upgrade(core, &jobs).await?;
     let call = PutJobsRequest {
         session_id: core.id(),
         number: Some(number),
@@ -274,6 +298,14 @@ async fn attempt_put(
         guard,
     };
     long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call).await
+}
+
+async fn require_upgrade(core: &Core, jobs: &[v1::NewJob]) -> Result<(), Failed> {
+    if !jobs.iter().any(|job| job.reject_unknown_batches) {
+        return Ok(());
+    }
+    let what = "a job that awaits a batch without `allow_empty` (--allow-empty)";
+    core.transport().require_upgrade(what).await
 }
 
 impl Finish {
@@ -329,12 +361,10 @@ impl Finish {
                 snoozes: self.snoozes.clone(),
                 progress: self.progress.clone(),
             };
-            despite_rejected_login(long_poll(
-                core.transport(),
-                Some(LONG_CALL),
-                Some(LONG_CALL),
-                call,
-            ))
+            despite_rejected_login(async move {
+                require_upgrade(core, &call.jobs).await?;
+                long_poll(core.transport(), Some(LONG_CALL), Some(LONG_CALL), call).await
+            })
         };
         core.claims.reporting(self.ends().map(|(claim, _)| claim));
         let finished = execute_now(core, attempt).await;
@@ -356,14 +386,8 @@ pub(crate) fn in_queues(
     jobs: impl Iterator<Item = NewJob>,
     queue: &str,
 ) -> Result<Vec<v1::NewJob>, Error> {
-    let mut jobs: Vec<v1::NewJob> = jobs
-        .map(|NewJob(mut job)| {
-            if job.queue.is_empty() {
-                queue.clone_into(&mut job.queue);
-            }
-            job
-        })
-        .collect();
+    let jobs = jobs.map(|job| job.checked(queue));
+    let mut jobs = jobs.collect::<Result<Vec<_>, _>>()?;
     // A larger message would make the server close the stream, which other calls share.
     match jobs.iter().map(Message::encoded_len).sum() {
         0..=JOBS_BYTES_MAX => {
@@ -389,6 +413,14 @@ pub(crate) fn add_trace(jobs: &mut [v1::NewJob], context: &TraceContext) {
 /// Rounds up, since 0 often means "never" or "the default".
 pub(crate) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
+/// The delay of a snooze or a retry. A longer one is probably a Unix time.
+pub(crate) fn delay_ms(delay: Duration) -> Result<u64, Error> {
+    if delay > DELAY_MAX {
+        return Err(invalid(format!("the delay of {delay:?} exceeds 20 years")));
+    }
+    Ok(ms(delay))
 }
 
 /// The headers of a job.

@@ -375,10 +375,9 @@ impl Session {
     /// dropped later, the close continues in the background.
     ///
     /// # Errors
-    /// If no server responds, the session still ends for this client; the cluster expires it after
-    /// its TTL, unless the request has arrived after all. If the token in the client's
-    /// [file](crate::ClientBuilder::token_file) is rejected, the close is repeated in the background
-    /// for up to a TTL, since the file may get a new one.
+    /// If no server responds, or the token in the client's [file](crate::ClientBuilder::token_file) is
+    /// rejected, the session still ends for this client. The close is then repeated in the background
+    /// for up to a TTL.
     pub async fn close(self) -> Result<(), Error> {
         let core = Arc::clone(self.core());
         core.takes_withdrawn().await;

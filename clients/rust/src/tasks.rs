@@ -18,13 +18,14 @@
 //!
 //! let job = SEND.job(&Mail { to: "ann".into() })?.priority(5);
 //! let put = client.queue("mail").put(job).await?;
-//! println!("{}", SEND.result_of(&client.queue("mail").job(put.number)).await?);
+//! println!("{}", SEND.result(&client.queue("mail"), put.number).await?);
 //! # Ok(()) }
 //! ```
 
 mod format;
 mod progress;
 mod router;
+mod strict;
 
 use std::{fmt, marker::PhantomData, time::Duration};
 
@@ -32,9 +33,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::router::{Router, TaskError};
 use crate::{
-    client::Client,
     error::Error,
-    queue::{NewJob, job_ref::JobRef, outcome::JobOutcome},
+    queue::{NewJob, Queue, job_ref::JobRef, outcome::JobOutcome},
 };
 
 /// How long a task's result is kept, unless its job says otherwise.
@@ -45,6 +45,7 @@ const KEEP_RESULT: Duration = Duration::from_secs(3_600);
 /// `A` is a struct with named fields, a map, or `()`.
 pub struct Task<A, R = ()> {
     name: &'static str,
+    is_strict: bool,
     types: PhantomData<fn(A) -> R>,
 }
 
@@ -58,11 +59,11 @@ pub enum ResultError {
     /// The job was cancelled or purged.
     #[error("the job was cancelled")]
     Cancelled,
-    /// The job never existed, or has finished and is no longer retained.
+    /// The job never existed, is no longer retained, or belongs to another queue or task.
     #[error("the job does not exist, or its result has expired")]
     NotFound,
-    /// The job completed, but its result was too large, could not be encoded or was not kept.
-    #[error("the job is done, but its result was dropped")]
+    /// The job completed, but its result was too large, could not be encoded unchanged, or was not kept.
+    #[error("{}", JobOutcome::ResultDropped)]
     Dropped,
     /// The job completed with a result of another type.
     #[error("the result does not fit its type: {0}")]
@@ -77,8 +78,18 @@ impl<A, R> Task<A, R> {
     pub const fn new(name: &'static str) -> Self {
         Task {
             name,
+            is_strict: true,
             types: PhantomData,
         }
+    }
+
+    /// By default, a task rejects arguments that JSON would change, such as a NaN, an infinity,
+    /// `Some(None)` or an integer beyond 64 bits, and drops such a result. With `false`, they are sent as
+    /// `serde_json` writes them.
+    #[must_use]
+    pub const fn strict(mut self, is_strict: bool) -> Self {
+        self.is_strict = is_strict;
+        self
     }
 
     /// The name by which its jobs are routed.
@@ -87,22 +98,26 @@ impl<A, R> Task<A, R> {
     }
 
     /// A job that runs the task, and whose result is kept for an hour. Give it further options, and
-    /// then put or schedule it. JSON has no NaN or infinity, so those become `null`.
+    /// then put or schedule it.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if the arguments cannot be encoded as a JSON object.
+    /// [`Error::InvalidArgument`] if the arguments cannot be encoded as a JSON object, or
+    /// [would arrive changed](Task::strict).
     pub fn job(&self, args: &A) -> Result<NewJob, Error>
     where
         A: Serialize,
     {
-        let body = format::encode(self.name, args).map_err(|cause| Error::InvalidArgument {
-            reason: "INVALID_ARGUMENT".to_owned(),
-            message: format!("task {:?}: {cause}", self.name),
+        let body = format::encode(self.name, args, self.is_strict).map_err(|cause| {
+            Error::InvalidArgument {
+                reason: "INVALID_ARGUMENT".to_owned(),
+                message: format!("task {:?}: {cause}", self.name),
+            }
         })?;
         Ok(NewJob::new(body).keep_result(KEEP_RESULT))
     }
 
-    /// Waits for the result of a job of one queue, also through its retries. Cancel safe.
+    /// Waits for the result of a job of one queue, also through its retries. The job of another
+    /// task is not found. Cancel safe.
     ///
     /// # Errors
     /// [`ResultError::Client`] as for [`QueueAdmin::wait`](crate::QueueAdmin::wait), and the other
@@ -111,19 +126,19 @@ impl<A, R> Task<A, R> {
     where
         R: DeserializeOwned,
     {
-        decode_result(job.result().await?)
+        let is_ours = |body: &[u8]| format::task_of(body).is_none_or(|name| name == self.name);
+        decode_result(job.result_if(is_ours).await?)
     }
 
-    /// Like [`Task::result_of`], for the job with this number in any queue. Do not pass it a number
-    /// that a user can choose.
+    /// Like [`Task::result_of`], for the job with this number in this queue.
     ///
     /// # Errors
     /// As [`Task::result_of`].
-    pub async fn result(&self, client: &Client, number: u64) -> Result<R, ResultError>
+    pub async fn result(&self, queue: &Queue, number: u64) -> Result<R, ResultError>
     where
         R: DeserializeOwned,
     {
-        decode_result(client.queues().wait(number).await?)
+        self.result_of(&queue.job(number)).await
     }
 }
 

@@ -22,6 +22,6 @@ mod drain;
 mod server;
 
 pub use self::{
-    drain::{Drained, drain},
+    drain::{Drained, drain, drain_allowing_real_cluster},
     server::Server,
 };

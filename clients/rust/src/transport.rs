@@ -2,6 +2,7 @@
 //! connections, and [`Routes`] chooses the server.
 
 mod backoff;
+pub(crate) mod block;
 pub(crate) mod connections;
 pub(crate) mod contact;
 pub(crate) mod fallback;
@@ -16,6 +17,7 @@ mod resolver;
 pub(crate) mod routes;
 pub(crate) mod shutdown;
 mod unary;
+mod upgrade;
 pub(crate) mod version;
 
 use std::{
@@ -83,6 +85,8 @@ pub(crate) struct Transport {
     shutdown: Shutdown,
     /// `None` if all renewals stay on `runtime`.
     fallback: Option<Arc<Fallback>>,
+    /// See [`Transport::require_upgrade`].
+    is_upgraded: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -281,6 +285,7 @@ impl Transport {
             shutdown: Shutdown::watch(&runtime),
             runtime,
             fallback: None,
+            is_upgraded: AtomicBool::new(false),
         }
     }
 
@@ -439,8 +444,8 @@ impl Transport {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let read = self.retry(retry_timeout, limit, call).await;
-        read.map_err(Error::of_read)
+        let read = self.retry_until_response(retry_timeout, || self.attempt(limit, &call));
+        read.await.map_err(Error::of_read)
     }
 
     /// Like [`Transport::retry`], for calls that are rejected once applied, such as a revocation.
@@ -471,7 +476,7 @@ impl Transport {
         }
     }
 
-    /// Retries an idempotent call until a server responds or `retry_timeout` elapses.
+    /// Retries an idempotent write until a server responds or `retry_timeout` elapses.
     pub(crate) async fn retry<T: WithHeader, F>(
         self: &Arc<Self>,
         retry_timeout: Duration,
@@ -481,11 +486,12 @@ impl Transport {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        self.allow_write()?;
         self.retry_until_response(retry_timeout, || self.attempt(limit, &call))
             .await
     }
 
-    /// Retries a non-idempotent call until an attempt may have taken effect or `retry_timeout`
+    /// Retries a non-idempotent write until an attempt may have taken effect or `retry_timeout`
     /// elapses.
     pub(crate) async fn once<T: WithHeader, F>(
         self: &Arc<Self>,
@@ -495,12 +501,14 @@ impl Transport {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        self.allow_write()?;
         self.retry_until_applied(retry_timeout, |limit| self.attempt(limit, &call))
             .await
     }
 
-    /// Like [`Transport::once`], for any kind of attempt. `attempt` receives its timeout.
-    async fn retry_until_applied<T, F>(
+    /// Like [`Transport::once`], for any kind of attempt, and also in a [block] that is lost.
+    /// `attempt` receives its timeout.
+    pub(crate) async fn retry_until_applied<T, F>(
         &self,
         retry_timeout: Duration,
         attempt: impl Fn(Duration) -> F,

@@ -4,8 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use conclave_client::{
-    Claim, Client, Error, JobInfo, JobStatus, NewJob, Queue, QueueOrdering, QueuePolicy,
-    QueueSettings, SessionOptions,
+    Claim, Client, Error, JobInfo, JobStatus, NewJob, Queue, QueueOptions, QueueOrdering,
+    QueuePolicy, QueueSettings, SessionOptions,
 };
 use tokio::time::sleep;
 
@@ -75,10 +75,13 @@ impl Caller {
             backoff_ms_max: Some(100),
             ..QueuePolicy::default()
         };
-        let queues = self.client.queues();
-        queues
-            .set_ordering(&self.name, ordering, policy, settings)
-            .await
+        let options = QueueOptions {
+            settings: Some(settings),
+            policy: Some(policy),
+            ordering: Some(ordering),
+            ..QueueOptions::default()
+        };
+        self.client.queues().configure(&self.name, options).await
     }
 
     async fn use_one_session(&mut self) {

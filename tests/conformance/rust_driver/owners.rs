@@ -112,7 +112,7 @@ impl Driver {
         fail_if(value.starts_with("throw"))
     }
 
-    async fn count(&self, counter: String) -> Result<i64, Error> {
+    pub(super) async fn count(&self, counter: String) -> Result<i64, Error> {
         self.session().await?.counter(counter).add(1).await
     }
 }

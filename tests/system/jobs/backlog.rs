@@ -244,10 +244,10 @@ async fn searches_and_listings_read_bodies_and_headers_from_packs() {
         Vec::from_iter(jobs.map(|it| it["body"].as_str().unwrap().to_owned()))
     };
     for (line, indexes) in [
-        ("find q --body 117><", 117..118),
+        ("find q --body-contains 117><", 117..118),
         ("find q --header index=64", 64..65),
-        ("find q --body <0000011 -n 3", 110..113),
-        ("find q --body 117>< --header index=64", 0..0),
+        ("find q --body-contains <0000011 -n 3", 110..113),
+        ("find q --body-contains 117>< --header index=64", 0..0),
         ("peek q -n 2", 0..2),
         ("peek q --all -n 120", 0..120),
     ] {
@@ -270,7 +270,7 @@ async fn searches_and_listings_read_bodies_and_headers_from_packs() {
     assert!(table.contains(&body(0)[..60]), "{table}");
     assert!(table.len() < 500, "{table}");
 
-    ok(&cluster, "find q --body <0000011 --cancel").await;
+    ok(&cluster, "find q --body-contains <0000011 --cancel").await;
     drain(&cluster, 0..110).await;
 }
 

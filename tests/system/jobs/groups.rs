@@ -3,9 +3,9 @@
 use std::{fs, io, sync::Mutex, time::Duration};
 
 use conclave_client::{
-    Client, Error, GroupInfo, GroupLimits, GroupRate, Job, JobStatus, NewJob, Next, QueueOptions,
+    Client, Error, GroupInfo, GroupLimits, GroupRate, Job, JobStatus, NewJob, Next,
     tasks::{Router, Task, TaskError},
-    testing::drain,
+    testing::drain_allowing_real_cluster as drain,
 };
 use conclave_harness::Cluster;
 use conclave_testkit::{eventually, in_repository, soon};
@@ -205,12 +205,7 @@ async fn rates_pauses_and_limits_outlast_a_restart_and_a_restore() {
         rate_period_ms: Some(HOUR_MS),
         ..GroupRate::default()
     };
-    let options = QueueOptions {
-        queue: "q".to_owned(),
-        group_rate: Some(hourly),
-        ..QueueOptions::default()
-    };
-    queues.set_options(options).await.unwrap();
+    queues.configure("q", hourly).await.unwrap();
     let groups = ["spent", "spent", "stopped", "timed", "wide", "wide", "wide"];
     let jobs = groups.map(|group| NewJob::new("x").group(group));
     queues.pause_group("q", "stopped").await.unwrap();

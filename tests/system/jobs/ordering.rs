@@ -177,7 +177,7 @@ async fn a_job_is_held_until_its_batches_are_finished() {
     fails(&cluster, "take q", 124, "jobs held").await;
     ok(&cluster, "cancel 2").await;
     take(&cluster, "bind").await;
-    prints(&cluster, "batch pages", &["finished, or never used"]).await;
+    prints(&cluster, "batch pages", &["finished"]).await;
 }
 
 #[tokio::test]

@@ -38,7 +38,7 @@ async fn no_way_to_delete_many_jobs_hands_one_of_them_to_a_waiting_worker() {
     let worker = tokio::spawn(jobs.take().into_future());
     let queues = cluster.client().queues();
     for way in [
-        "find q --body doomed --cancel",
+        "find q --body-contains doomed --cancel",
         "cancel",
         "purge q",
         "search",
@@ -47,7 +47,12 @@ async fn no_way_to_delete_many_jobs_hands_one_of_them_to_a_waiting_worker() {
         until(&cluster, "q", "waiting", 1).await;
         match way {
             "search" => assert_eq!(
-                queues.find("q").body("doomed").cancel().await.unwrap(),
+                queues
+                    .find("q")
+                    .body_contains("doomed")
+                    .cancel()
+                    .await
+                    .unwrap(),
                 numbers
             ),
             "cancel" => {
@@ -77,7 +82,7 @@ async fn a_search_selects_by_group_batch_key_and_escaped_text() {
         ("--group acme", vec![1, 3]),
         ("--group acme --batch night", vec![1]),
         ("--unique k", vec![2]),
-        ("--body Müller", vec![3]),
+        ("--body-contains Müller", vec![3]),
         ("--group acme --unique k", vec![]),
     ] {
         let found = value(&cluster, &format!("find q {conditions}")).await;
@@ -85,12 +90,18 @@ async fn a_search_selects_by_group_batch_key_and_escaped_text() {
         let numbers = Vec::from_iter(numbers.map(|it| it["number"].as_u64().unwrap()));
         assert_eq!(numbers, expected, "{conditions}");
     }
-    fails(&cluster, "find q --body one --body o --cancel", 64, "once").await;
+    fails(
+        &cluster,
+        "find q --body-contains one --body-contains o --cancel",
+        64,
+        "once",
+    )
+    .await;
     let queues = cluster.client().queues();
-    let twice = queues.find("q").body("one").body("o");
+    let twice = queues.find("q").body_contains("one").body_contains("o");
     for too_wide in [
         queues.find("q"),
-        queues.find("q").body("o").group(""),
+        queues.find("q").body_contains("o").group(""),
         twice,
     ] {
         let cancelled = too_wide.cancel().await;
@@ -126,14 +137,9 @@ async fn a_job_that_is_done_cannot_be_cancelled_and_keeps_its_key_and_result() {
 #[tokio::test]
 async fn commands_warn_when_they_do_less_or_more_than_asked() {
     let cluster = Cluster::ready("queue-warnings", 1).await;
-    prints(
-        &cluster,
-        "put other x --after typo",
-        &["`typo` has no unfinished jobs"],
-    )
-    .await;
     ok(&cluster, "put q old --unique k").await;
     let backlog = ["--halt-on-dead applies only to later jobs, not to the 1 job"];
+    prints(&cluster, "create q --halt-on-dead=false", &backlog).await;
     prints(&cluster, "create q --halt-on-dead", &backlog).await;
     assert_eq!(queue(&cluster, "create q --halt-on-dead").await.stderr, "");
     finish(&cluster, "old", "nack --dead").await;
@@ -184,7 +190,7 @@ async fn changing_matches_respects_the_limit_and_earlier_steps_and_reports_what_
         finish(&cluster, "x", "nack --dead").await;
     }
     ok(&cluster, "put q newer --unique k").await;
-    let one = "find q --body x --redrive -n 1";
+    let one = "find q --body-contains x --redrive -n 1";
     fails(&cluster, one, 1, "not redriven: 1 job").await;
     let cut = ["1 job cancelled", "stopped at match 1"];
     prints(&cluster, "find q --dead --cancel -n 1", &cut).await;
@@ -195,7 +201,7 @@ async fn changing_matches_respects_the_limit_and_earlier_steps_and_reports_what_
     for _ in 0..3 {
         jobs.put_all(vec!["x"; 1_000]).await.unwrap();
     }
-    let mut search = cluster.client().queues().find("q").body("x");
+    let mut search = cluster.client().queues().find("q").body_contains("x");
     let seen = search.step().await.unwrap().unwrap();
     let later = jobs.put("x").await.unwrap().number;
     let rest = Vec::from_iter(seen.last().unwrap().number + 1..later);

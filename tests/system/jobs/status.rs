@@ -124,10 +124,13 @@ async fn finished_jobs_are_found_in_several_steps_the_last_one_first() {
     assert_eq!(all, Vec::from_iter(1..unfinished.number));
     assert_eq!(numbers(finished().group("acme")).await, acme);
     assert_eq!(numbers(finished().key("a")).await, acme[1..]);
-    assert_eq!(numbers(finished().body("EXPORT B")).await, acme[..1]);
+    assert_eq!(
+        numbers(finished().body_contains("EXPORT B")).await,
+        acme[..1]
+    );
 
     let rejected = [
-        reason(finished().error("x").step().await),
+        reason(finished().error_contains("x").step().await),
         reason(finished().group("acme").cancel().await),
         reason(finished().group("acme").redrive().await),
     ];

@@ -133,7 +133,7 @@ async fn finished_jobs_are_found_and_shown_with_the_start_of_their_bodies() {
         ("--finished -n 1", &[2]),
         ("--finished --group acme", &[1]),
         ("--finished --unique k", &[1]),
-        ("--finished --body SHORT", &[2]),
+        ("--finished --body-contains SHORT", &[2]),
         ("--group acme", &[3]),
     ] {
         let found = json(&cluster, &format!("find q {conditions}")).await;
@@ -145,7 +145,7 @@ async fn finished_jobs_are_found_and_shown_with_the_start_of_their_bodies() {
         "--cancel",
         "--redrive",
         "--dead",
-        "--error x",
+        "--error-contains x",
         "--batch x",
         "--header a=b",
     ] {

@@ -45,7 +45,7 @@ where
 {
     let session = client.session(named("producer")).await.unwrap();
     let put = session.queue(queue).put(job).await.unwrap();
-    let result = timeout(TIMEOUT, task.result(client, put.number)).await;
+    let result = timeout(TIMEOUT, task.result(&client.queue(queue), put.number)).await;
     result.unwrap().map_err(|error| error.to_string())
 }
 
@@ -154,7 +154,7 @@ async fn a_handler_fails_snoozes_or_gives_up() {
     assert_eq!(error.unwrap_err(), "the job is dead: never");
     let error = run(&client, "q", ODD, ODD.job(&()).unwrap()).await;
     assert_eq!(error.unwrap_err(), ResultError::Dropped.to_string());
-    let missing = FLAKY.result(&client, 999).await;
+    let missing = FLAKY.result(&client.queue("q"), 999).await;
     assert!(matches!(missing, Err(ResultError::NotFound)), "{missing:?}");
 }
 

@@ -164,8 +164,10 @@ async fn the_cli_notices_slips() {
     let cluster = Cluster::ready("slips", 1).await;
     let run = async |line: &str| cluster.run(line.split(' ')).await;
     reported(&cluster.begin(["lock", "list"]), "mean `conclave locks`").await;
-    let ended = run("lock a --ttl 30000 --wait 5000 -- true").await;
+    let ended = run("lock a --wait 5000 -- true").await;
     assert_eq!((ended.code, ended.stderr.lines().count()), (0, 1));
+    let ended = run("lock a --ttl 30000 -- true").await;
+    assert_eq!(ended.code, 64);
     assert!(ended.stderr.contains("30000 means 8h20m"));
     assert_eq!(
         run("lock a --ttl 30000s --wait 18000 -- true").await.stderr,

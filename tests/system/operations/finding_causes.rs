@@ -40,7 +40,7 @@ async fn find_locates_one_job_of_100_000_and_redrives_5_000() {
         }
     }
     let find = async |line: &str| run(&cluster, &format!("queue find orders {line} -o json")).await;
-    for line in ["--header customer=99942", "--body 99942."] {
+    for line in ["--header customer=99942", "--body-contains 99942."] {
         let found = find(line).await.json();
         assert_eq!(found["jobs"].as_array().unwrap().len(), 1);
         assert_eq!(found["jobs"][0]["body"], "Order 99942.");
@@ -49,14 +49,22 @@ async fn find_locates_one_job_of_100_000_and_redrives_5_000() {
         find("--header customer=99942 --dead").await.json(),
         json!({ "jobs": [] })
     );
-    let cut = find("--body ORDER").await;
+    let cut = find("--body-contains ORDER").await;
     assert_eq!(cut.json()["jobs"].as_array().unwrap().len(), 100);
     assert!(cut.stderr.contains("raise -n"), "{cut:?}");
-    for line in ["--cancel", "--body= --cancel", "--dead --redrive --cancel"] {
+    for line in [
+        "--cancel",
+        "--body-contains= --cancel",
+        "--dead --redrive --cancel",
+    ] {
         assert_eq!(find(line).await.code, 64, "{line}");
     }
 
-    let redriven = ok(&cluster, "queue find orders --error timed --redrive").await;
+    let redriven = ok(
+        &cluster,
+        "queue find orders --error-contains timed --redrive",
+    )
+    .await;
     assert_eq!(redriven.replace(',', ""), "5000 jobs redriven\n");
     ok(&cluster, "queue find orders --dead --cancel -n 400").await;
     let info = cluster

@@ -1,4 +1,4 @@
-//! Tests how a leader ends when its program stops.
+//! Tests how a leader or a session ends when its program stops.
 
 use std::{future, sync::Arc, time::Duration};
 
@@ -90,4 +90,22 @@ async fn a_panic_of_a_stopped_leader_reaches_the_caller() {
     soon(client.lead_until_with_timeout(options(), stop, campaign, work))
         .await
         .ok();
+}
+
+#[tokio::test]
+async fn a_close_is_repeated_after_an_outage() {
+    let mut cluster = Cluster::ready("close-outage", 1).await;
+    let client = cluster.client();
+    let session = cluster.session(&client, LONG).await;
+    let _held = session.lock("db").await.unwrap();
+    cluster.kill(0);
+    assert!(session.close().await.is_err());
+    cluster.spawn(0);
+    cluster.leader().await;
+    soon(client.lock("db"))
+        .await
+        .unwrap()
+        .release()
+        .await
+        .unwrap();
 }

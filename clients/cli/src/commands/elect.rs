@@ -81,7 +81,7 @@ pub(crate) struct ElectArgs {
     pub(crate) observe: bool,
     /// How long leadership outlives this process if it dies: 500ms to 24h. Below 3s, a server
     /// failure may stop the command.
-    #[arg(long, default_value = "10s", value_parser = duration::parse)]
+    #[arg(long, default_value = "10s", value_parser = duration::parse_hold)]
     pub(crate) ttl: Duration,
     /// Maximum time to wait for election.
     #[arg(long, value_parser = duration::parse, conflicts_with = "try_now")]

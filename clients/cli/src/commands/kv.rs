@@ -28,7 +28,7 @@ use self::{
 };
 use crate::common::{
     connect::{connect, signals_after_prompt},
-    failure::{Failure, GENERAL, HELD},
+    failure::{Failure, GENERAL, HELD, USAGE},
     global::Global,
     output::{self, Format},
     session::{Ended, Guard, in_session},
@@ -156,7 +156,7 @@ async fn get(client: &Client, args: GetArgs, format: Format) -> Result<u8, Failu
 
 async fn del(client: &Client, args: DelArgs, format: Format) -> Result<u8, Failure> {
     let kv = guarded(client.kv(), args.guard)?;
-    let deleted = kv.delete(delete_of(&args)).await.map_err(write_failure)?;
+    let deleted = kv.delete(delete_of(&args)?).await.map_err(write_failure)?;
     match format {
         Format::Json => output::json(&deleted_json(&deleted))?,
         Format::Table => {
@@ -192,7 +192,11 @@ async fn txn(client: &Client, args: TxnArgs, format: Format) -> Result<u8, Failu
             }
         }
     }
-    Ok(0)
+    Ok(if done.succeeded {
+        0
+    } else {
+        args.conflict_exit_code
+    })
 }
 
 async fn watch(client: &Client, watched: WatchOptions, format: Format) -> Result<u8, Failure> {
@@ -309,9 +313,31 @@ fn get_of(args: &GetArgs) -> Get {
     }
 }
 
-fn delete_of(args: &DelArgs) -> Delete {
-    let delete = Delete::new(range_of(&args.keys));
-    if args.prev { delete.previous() } else { delete }
+/// Rejects two keys, as `rm` would take them, and the empty prefix that an unset variable gives.
+fn delete_of(args: &DelArgs) -> Result<Delete, Failure> {
+    let keys = Keys {
+        key: args.key.clone().unwrap_or_default(),
+        end: args.end.clone(),
+        prefix: args.prefix || args.all,
+        from: args.from,
+    };
+    let range = range_of(&keys);
+    let mistake = if keys.end.is_some() && !args.range {
+        Some(
+            "this would delete every key from the first to the second; add --range if you mean \
+             that, or delete one key at a time",
+        )
+    } else if range == KeyRange::all() {
+        (!args.all).then_some("this would delete every key; add --all if you mean that")
+    } else {
+        args.all
+            .then_some("--all deletes every key, so it takes none")
+    };
+    if let Some(mistake) = mistake {
+        return Err(Failure::new(USAGE, mistake));
+    }
+    let delete = Delete::new(range);
+    Ok(if args.prev { delete.previous() } else { delete })
 }
 
 /// Reads all of stdin. The server enforces the size limit.

@@ -83,7 +83,7 @@ pub(crate) struct LockArgs {
     with_shared: Vec<String>,
     /// How long the lock outlives this process if it dies: 500ms to 24h. Below 3s, a server failure
     /// may stop the command.
-    #[arg(long, default_value = "10s", value_parser = duration::parse)]
+    #[arg(long, default_value = "10s", value_parser = duration::parse_hold)]
     pub(crate) ttl: Duration,
     /// Maximum time to wait for the lock.
     #[arg(long, value_parser = duration::parse, conflicts_with = "try_now")]
@@ -92,13 +92,13 @@ pub(crate) struct LockArgs {
     #[arg(long = "try")]
     pub(crate) try_now: bool,
     /// Minimum hold: block acquisition until this long after the grant; at most 24h. Implies --try.
-    #[arg(long, value_parser = duration::parse, value_name = "TIME", conflicts_with_all = ["wait", "shared", "limit", "permits", "with", "with_shared"])]
+    #[arg(long, value_parser = duration::parse_hold, value_name = "TIME", conflicts_with_all = ["wait", "shared", "limit", "permits", "with", "with_shared"])]
     at_least: Option<Duration>,
     /// Print nothing and exit with this code if --try, --wait or --at-least finds the lock taken.
     #[arg(long, value_name = "CODE", requires = "gives_up")]
     conflict_exit_code: Option<u8>,
     /// Block acquisition for this long if the lock is lost rather than released; at most 1m.
-    #[arg(long, value_parser = duration::parse, value_name = "TIME")]
+    #[arg(long, value_parser = duration::parse_hold, value_name = "TIME")]
     pub(crate) lock_delay: Option<Duration>,
     /// Command to run.
     #[arg(last = true, value_name = "COMMAND")]

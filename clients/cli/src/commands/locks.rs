@@ -24,7 +24,7 @@ PLACE is one of:
   1, 2, ...   it waits, in this order; TOKEN is the one that its grant will have
   reserved    it is next, but waits for another lock of the same request
   lost        another lock of its request was lost; this one is blocked until released
-  delay 4.2s  the holder is gone, but a lock-delay or minimum hold lasts for that long
+  delay 4.2s  the holder is gone or forced out, and the lock stays blocked for at most that long
 MODE appears if a lock is shared; `2 of 4` is a semaphore's permits and limit.
 Likewise, JSON has `shared`, `permits`, `limit`, `reserved`, `lost`, `other_holders`,
 `at_least_left_ms` and `deadlocks` only where they apply. Minimum holds are explained on

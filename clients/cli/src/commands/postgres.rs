@@ -70,7 +70,7 @@ struct RelayArgs {
     #[arg(long, default_value = "50ms", value_parser = parse_interval, value_name = "TIME")]
     poll: Duration,
     /// How long a standby waits if this relay dies: 500ms to 24h.
-    #[arg(long, default_value = "10s", value_parser = duration::parse, value_name = "TIME")]
+    #[arg(long, default_value = "10s", value_parser = duration::parse_hold, value_name = "TIME")]
     ttl: Duration,
     /// Serve /metrics at this IP address and port, such as 127.0.0.1:2382.
     #[arg(long, value_name = "ADDRESS")]

@@ -50,7 +50,8 @@ pub(crate) async fn run(args: QueueArgs, global: Global) -> Result<u8, Failure> 
         QueueCommand::Take(args) => return take(&queues, args, format).await,
         QueueCommand::Find(args) => return find::run(&queues, args, format).await,
         QueueCommand::Wait(args) => {
-            return wait::run(&queues, &args.jobs.numbers, args.timeout, format).await;
+            let numbers = &args.jobs.numbers;
+            return wait::run(&queues, numbers, args.timeout, !args.no_result, format).await;
         }
         QueueCommand::Ack(args) => {
             let ClaimArgs { number, token } = args.claim;

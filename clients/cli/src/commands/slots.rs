@@ -66,7 +66,7 @@ pub(crate) struct SlotsArgs {
     count: Option<u32>,
     /// How long the slots outlive this process if it dies: 500ms to 24h. Below 3s, a server
     /// failure may stop the commands.
-    #[arg(long, default_value = "10s", requires = "value", value_parser = duration::parse)]
+    #[arg(long, default_value = "10s", requires = "value", value_parser = duration::parse_hold)]
     ttl: Duration,
     /// Show the instances and their slots again whenever they change.
     #[arg(long, requires = "name", conflicts_with_all = ["value", "count", "ttl", "command"])]

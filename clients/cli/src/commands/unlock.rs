@@ -16,9 +16,10 @@ use conclave_client::{Contender, Error, LockInfo};
 use serde_json::json;
 
 pub(crate) const UNLOCK_HELP: &str = "\
-The holder is notified of the reason and loses the lock immediately. The next waiter
-acquires it after the lock-delay, if the holder has asked for one. Until the holder notices,
-only the fencing token stops it.
+The holder is notified of the reason, and its token is stale immediately. The next waiter
+acquires the lock once the holder has stopped, or at the latest after the holder's TTL or 30s,
+whichever is less. A longer lock-delay applies instead. With --skip-delay it does not wait,
+so only the fencing token stops a holder that is still running.
 If the holder acquired several locks together, the others stay blocked until it releases
 them, or until they are force-released too. A `reserved` lock's request is cancelled.
 A minimum hold (--at-least) outlasts its holder. Once that is gone, --skip-delay ends it.
@@ -41,8 +42,8 @@ pub(crate) struct UnlockArgs {
     /// has several holders.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     token: Option<u64>,
-    /// Release immediately, skipping or ending any lock-delay, or ending a minimum hold whose
-    /// holder is gone.
+    /// Wait neither for the holder to stop nor for its lock-delay. Also ends such a wait, or a
+    /// minimum hold whose holder is gone.
     #[arg(long)]
     pub(crate) skip_delay: bool,
 }
@@ -99,15 +100,23 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
             released.token
         ))?,
     }
-    if lock.at_least_left_ms.is_some()
-        && let Ok(Some(lock)) = client.lock_info(&args.name).await
-        && let Some(message) = minimum_hold_message(&lock)
+    if let Ok(Some(lock)) = client.lock_info(&args.name).await
+        && let Some(message) = minimum_hold_message(&lock).or_else(|| awaited(&lock, &released))
     {
         output::report_line(&format!(
             "{message}; unlock it again with --skip-delay to end that now"
         ));
     }
     Ok(0)
+}
+
+/// Says so if the former holder still blocks the lock.
+fn awaited(lock: &LockInfo, released: &Contender) -> Option<String> {
+    let former = contenders(lock).find(|it| it.token == released.token)?;
+    let left = duration::show(former.delay_left_ms?);
+    Some(format!(
+        "the next holder waits until this one has stopped, for at most {left}"
+    ))
 }
 
 /// The holder with this token, or the only one. `None` if the list does not have the token.

@@ -18,7 +18,7 @@ use crate::{
     commands::kv::{args::WatchArgs, gone, show, watch_of},
     common::{
         connect::{connect, signals_after_prompt},
-        failure::Failure,
+        failure::{Failure, GENERAL},
         global::Global,
         output::{self, session_hex},
         process::{Signals, command, is_termination, not_started, signal_code},
@@ -107,22 +107,35 @@ fn start(event: &Event, args: &WatchArgs, group: Group) -> Result<Child, Failure
             event.kv.create_revision.to_string(),
         )
         .env("CONCLAVE_VERSION", event.kv.version.to_string());
-    let mut set = |name: &str, bytes: Option<&[u8]>| {
-        let fits = |bytes: &&[u8]| bytes.len() <= VARIABLE_BYTES_MAX && !bytes.contains(&0);
-        match bytes.filter(fits) {
-            Some(bytes) => command.env(name, OsStr::from_bytes(bytes)),
-            None => command.env_remove(name),
-        };
-    };
-    set("CONCLAVE_KEY", Some(&event.kv.key));
-    set("CONCLAVE_VALUE", Some(&event.kv.value));
-    let previous = event.previous.as_ref();
-    set("CONCLAVE_PREV_VALUE", previous.map(|kv| &kv.value[..]));
+    let previous = event.previous.as_ref().map(|kv| &kv.value[..]);
     let lease = (event.kv.lease != 0).then(|| session_hex(event.kv.lease));
-    set("CONCLAVE_LEASE", lease.as_deref().map(str::as_bytes));
+    let fits = |bytes: &[u8]| bytes.len() <= VARIABLE_BYTES_MAX && !bytes.contains(&0);
+    for (name, bytes) in [
+        ("CONCLAVE_KEY", Some(&event.kv.key[..])),
+        ("CONCLAVE_VALUE", Some(&event.kv.value[..])),
+        ("CONCLAVE_PREV_VALUE", previous),
+        ("CONCLAVE_LEASE", lease.as_deref().map(str::as_bytes)),
+    ] {
+        match bytes {
+            Some(bytes) if fits(bytes) => command.env(name, OsStr::from_bytes(bytes)),
+            Some(_) if !args.stdin => return Err(unfit(name, event)),
+            _ => command.env_remove(name),
+        };
+    }
     command
         .spawn()
         .map_err(|error| not_started(&args.command[0], &error))
+}
+
+/// The command would take a missing variable for an empty one.
+fn unfit(variable: &str, event: &Event) -> Failure {
+    let key = output::shown(&event.kv.key);
+    let revision = event.kv.mod_revision;
+    let text = format!(
+        "cannot set {variable} for `{key}`: it would have NUL bytes or exceed 64 KiB; let the command \
+         read the value from stdin, and continue with --stdin --rev {revision}"
+    );
+    Failure::new(GENERAL, text)
 }
 
 /// Writes the value to the command's stdin and waits for it and its descendants, forwarding

@@ -6,27 +6,30 @@ use crate::common::output;
 
 /// Parses a duration. Accepts everything that this module formats.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    warn_of_milliseconds(text);
+    static WARNED: Once = Once::new();
+    if let Some(doubt) = doubt_of_unit(text) {
+        WARNED.call_once(|| output::report_line(&doubt));
+    }
     let is_bare = text.trim().chars().all(|c| c.is_ascii_digit() || c == '.');
     let unit = if is_bare { "s" } else { "" };
     conclave_server::duration::parse(&format!("{text}{unit}"))
         .ok_or_else(|| "expected a duration such as 500ms, 10s, 1h30m or 7d".to_owned())
 }
 
-/// Warns of a bare number such as 1500 or 30000. People write such round numbers for milliseconds,
+/// Parses a TTL, a lock-delay or a minimum hold. In the wrong unit, one would block others for hours.
+pub(crate) fn parse_hold(text: &str) -> Result<Duration, String> {
+    doubt_of_unit(text).map_or_else(|| parse(text), Err)
+}
+
+/// Explains a bare number such as 1500 or 30000. People write such round numbers for milliseconds,
 /// and whole hours or days, such as 18000 or 432000, for seconds.
-fn warn_of_milliseconds(text: &str) {
-    static WARNED: Once = Once::new();
-    if let Ok(number) = text.trim().parse::<u32>()
-        && number % 500 == 0
-        && number % if number < 86_400 { 3_600 } else { 86_400 } != 0
-    {
+fn doubt_of_unit(text: &str) -> Option<String> {
+    let number: u32 = text.trim().parse().ok()?;
+    let whole = if number < 86_400 { 3_600 } else { 86_400 };
+    (number.is_multiple_of(500) && !number.is_multiple_of(whole)).then(|| {
         let time = exact(u64::from(number) * 1_000);
-        let line = format!(
-            "{number} means {time}, since a bare number is in seconds; write {number}ms or {number}s"
-        );
-        WARNED.call_once(|| output::report_line(&line));
-    }
+        format!("{number} means {time}, since a bare number is in seconds; write {number}ms or {number}s")
+    })
 }
 
 /// Formats a duration without rounding, for settings.

@@ -86,9 +86,13 @@ pub(crate) struct Grant {
 }
 
 impl Guard {
+    pub(crate) fn is_requested(self) -> bool {
+        self.is_guarded || self.allows_shared
+    }
+
     /// The grant that the write depends on, if any.
     pub(crate) fn grant(self) -> Result<Option<Grant>, Failure> {
-        if !self.is_guarded && !self.allows_shared {
+        if !self.is_requested() {
             return Ok(None);
         }
         let token = env::var(GUARD_TOKEN).ok().and_then(|it| it.parse().ok());

@@ -29,7 +29,8 @@ pub struct Import {
 }
 
 impl Import {
-    /// Writes each entry's value to the key that consists of `prefix` and the entry's key.
+    /// Writes each entry's value to the key that consists of `prefix` and the entry's key. A list in
+    /// a file replaces the stored list, so the keys of its former items are deleted.
     pub fn new(prefix: impl Into<Bytes>, entries: Entries) -> Import {
         Import {
             prefix: prefix.into(),
@@ -68,13 +69,7 @@ impl Kv {
     /// [`ConfigError::Leased`], [`ConfigError::TooManyChanges`], and [`Error::InvalidArgument`] for
     /// an empty or reserved key.
     pub async fn plan_import(&self, import: &Import) -> Result<Plan, ConfigError> {
-        let full = |(key, value): (&Bytes, &Bytes)| {
-            (
-                Bytes::from([&import.prefix[..], key].concat()),
-                value.clone(),
-            )
-        };
-        let entries: Entries = import.entries.iter().map(full).collect();
+        let entries = import.entries.with_prefix(&import.prefix);
         if entries
             .keys()
             .any(|key| key.is_empty() || self.namespace.is_reserved(key))
@@ -84,15 +79,11 @@ impl Kv {
                 message: "a key is empty or under the reserved prefix `_conclave/`".to_owned(),
             }));
         }
-        let mut keys = entries.keys();
-        let (range, others) = match (import.prunes, keys.next(), keys.next_back()) {
-            (true, ..) => (KeyRange::prefix(import.prefix.clone()), Others::Prune),
-            (false, Some(first), Some(last)) => {
-                let end = [last, &b"\0"[..]].concat();
-                (KeyRange::between(first.clone(), end), Others::Ignore)
-            }
-            (false, Some(only), None) => (KeyRange::from(only), Others::Ignore),
-            (false, None, _) => (KeyRange::prefix(import.prefix.clone()), Others::Ignore),
+        let prefix = || KeyRange::prefix(import.prefix.clone());
+        let (range, others) = if import.prunes {
+            (prefix(), Others::Prune)
+        } else {
+            (span(&entries).unwrap_or_else(prefix), Others::Ignore)
         };
         let target = Target {
             range,
@@ -127,4 +118,16 @@ impl Kv {
         }
         self.plan_import(import).await?.apply().await
     }
+}
+
+/// The smallest range with the keys and the lists; `None` without entries.
+fn span(entries: &Entries) -> Option<KeyRange> {
+    let (first, last) = (entries.keys().next()?, entries.keys().next_back()?);
+    if first == last && entries.lists.is_empty() {
+        return Some(KeyRange::from(first));
+    }
+    let keys = KeyRange::between(first.clone(), [last, &b"\0"[..]].concat());
+    Some(entries.list_ranges().fold(keys, |all, list| {
+        KeyRange::between(all.key.min(list.key), all.end.max(list.end))
+    }))
 }

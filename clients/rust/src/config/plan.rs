@@ -43,7 +43,7 @@ pub struct Changes {
     pub created: Vec<Bytes>,
     /// Keys that had another value.
     pub updated: Vec<Bytes>,
-    /// Keys that are pruned.
+    /// Keys that are pruned, or that were items of a list which is replaced.
     pub deleted: Vec<Bytes>,
     /// The number of keys that already have their value. They are not written, except for one if
     /// all changes are deletions.
@@ -85,6 +85,7 @@ pub(super) struct Target {
 /// What to do with keys that are in the range, but not among the entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Others {
+    /// Except for the former items of the lists among the entries, which are deleted.
     Ignore,
     Count,
     Prune,
@@ -197,11 +198,11 @@ impl Target {
                 _ if self.entries.contains_key(&found.key) => {
                     current.insert(found.key.clone(), found);
                 }
-                Others::Ignore => {}
+                Others::Ignore if !self.entries.replaces(&found) => {}
                 _ if self.were_leased.contains(&found.key) => {}
                 _ if is_transient(&found) => changes.leased += 1,
                 Others::Count => changes.kept += 1,
-                Others::Prune => changes.deleted.push(found.key),
+                Others::Ignore | Others::Prune => changes.deleted.push(found.key),
             }
         };
         let base_revision = scan(kv, &self.range, None, sort).await?;
@@ -225,7 +226,7 @@ impl Target {
         {
             ops.push(Put::new(kept.key.clone(), kept.value.clone()).into());
         }
-        let (txn, count) = match self.exact_conditions(&current) {
+        let (txn, count) = match self.exact_conditions(&current, base_revision) {
             Some(conditions) => (Txn::when(conditions), None),
             None => (self.unwritten_since(base_revision), Some(count)),
         };
@@ -278,15 +279,22 @@ impl Target {
         Ok(ops)
     }
 
-    /// One condition per key, if the plan depends on few keys. Unlike a condition on the range,
+    /// One condition per key and list, if the plan depends on few. Unlike a condition on the range,
     /// these detect deletions and ignore unrelated keys.
-    fn exact_conditions(&self, current: &BTreeMap<Bytes, KeyValue>) -> Option<Vec<Compare>> {
+    fn exact_conditions(
+        &self,
+        current: &BTreeMap<Bytes, KeyValue>,
+        revision: i64,
+    ) -> Option<Vec<Compare>> {
         let unchanged = |key: &Bytes| {
             Compare::mod_revision(key).equals(current.get(key).map_or(0, |kv| kv.mod_revision))
         };
         let is_single = self.range.end.is_empty() && !self.entries.is_empty();
-        let is_few = self.others != Others::Prune && self.entries.len() <= LIST_MAX;
-        (is_single || is_few).then(|| self.entries.keys().map(unchanged).collect())
+        let count = self.entries.len() + self.entries.lists.len();
+        let is_few = self.others != Others::Prune && count <= LIST_MAX;
+        let lists = self.entries.list_ranges();
+        let lists = lists.map(|range| Compare::mod_revision(range).is_below(revision + 1));
+        (is_single || is_few).then(|| self.entries.keys().map(unchanged).chain(lists).collect())
     }
 
     /// A transaction that requires no put in the range after `revision`, and counts its keys.

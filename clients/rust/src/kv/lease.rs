@@ -150,11 +150,9 @@ impl Leases {
             sent.store(clock::now(), Ordering::Relaxed);
             renew_once(line, id)
         };
-        let renewed = self
-            .transport
-            .retry(CALL_TIMEOUT, READ_TIMEOUT, call)
-            .await?;
-        match renewed.ttl {
+        let attempt = || self.transport.attempt(READ_TIMEOUT, call);
+        let renewed = self.transport.retry_until_response(CALL_TIMEOUT, attempt);
+        match renewed.await?.ttl {
             ..=0 => Err(Error::LeaseNotFound),
             ttl => Ok((sent.load(Ordering::Relaxed), seconds(ttl))),
         }

@@ -10,7 +10,8 @@ use conclave_proto::v1::{self, BarrierInfo, WaitBarrierRequest, barrier_client::
 use crate::{
     client::Client,
     error::Error,
-    session::{Session, idempotent::execute_and_wait, window::log_if_lasting},
+    queue::stop,
+    session::{Session, idempotent::execute_and_wait, renewals::Renewable as _, window::log_if_lasting},
     transport::{
         CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header, multiplexer::named_calls,
         pages,
@@ -94,6 +95,7 @@ impl Barrier {
 
     async fn wait_within(&self, wait: Option<Duration>) -> Result<Opened, Error> {
         let core = self.session.core();
+        core.transport().allow_write()?;
         let call = |number, wait_ms| WaitBarrierRequest {
             name: self.name.clone(),
             session_id: core.id(),
@@ -108,6 +110,7 @@ impl Barrier {
         let request = |wait| execute_and_wait(core, wait, call);
         let response = tokio::select! {
             biased;
+            error = stop::requested() => return Err(error),
             opened = core.window.wait(line, wait, request) => opened?,
             never = log_if_lasting("barrier", &self.name) => never,
         };

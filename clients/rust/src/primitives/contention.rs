@@ -5,6 +5,7 @@
 //! retrying until the cluster responds or the session has ended.
 
 use std::{
+    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -22,6 +23,7 @@ use tokio::time::{Instant, timeout};
 use crate::{
     error::Error,
     primitives::obstacle,
+    queue::stop,
     session::{
         Core, Session,
         idempotent::{
@@ -34,7 +36,8 @@ use crate::{
     },
     session_state::LossReason,
     transport::{
-        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, impl_with_header, multiplexer::named_calls,
+        ATTEMPT_TIMEOUT, Backoff, CALL_TIMEOUT, Failed, block::Block, impl_with_header,
+        multiplexer::named_calls,
     },
 };
 
@@ -149,6 +152,7 @@ pub(crate) async fn contend(
     claim: Claim,
     wait: Option<Duration>,
 ) -> Result<Held, Error> {
+    session.core().transport().allow_write()?;
     let line = || match &claim {
         Claim::Lock(terms) | Claim::Set(_, terms) if terms.is_reentrant => {
             format!("reentrant {contended:?}")
@@ -163,6 +167,7 @@ pub(crate) async fn contend(
     };
     tokio::select! {
         biased;
+        error = stop::requested(), if wait != Some(Duration::ZERO) => Err(error),
         held = session.core().window.wait(line, wait, request) => held,
         never = log_if_lasting(kind, &contended.name) => never,
         never = obstacle::keep_asking(session.core().transport(), &contended) => never,
@@ -464,6 +469,17 @@ impl Held {
         self.session.core().lost_grant(self.granted.token).await
     }
 
+    /// Runs `work` as a [block](Block) of this grant, until at most `grace` after its loss.
+    pub(crate) async fn enclose<F: Future>(
+        &self,
+        grace: Duration,
+        work: Pin<&mut F>,
+    ) -> Result<F::Output, LossReason> {
+        let (core, token) = (Arc::clone(self.session.core()), self.granted.token);
+        let block = Block::new(Arc::clone(core.transport()), move || core.loss_of(token));
+        block.run(self.lost(), grace, work).await
+    }
+
     pub(crate) fn is_shared(&self) -> bool {
         self.contended.is_shared || self.is_downgraded.load(Ordering::Relaxed)
     }
@@ -505,7 +521,7 @@ impl Held {
             core.end_request(release.request);
         }
         if result? {
-            let message = "one of the locks was lost; the others are now released".to_owned();
+            let message = "it was lost, and what it still blocked is now released".to_owned();
             return Err(Error::NotHolder { message });
         }
         Ok(())

@@ -13,6 +13,7 @@ use conclave_proto::v1::{
 use crate::{
     client::Client,
     error::Error,
+    queue::stop,
     session::{
         Session,
         idempotent::{execute, execute_and_wait},
@@ -225,6 +226,7 @@ impl Counter {
         let request = |wait| execute_and_wait(core, wait, call);
         tokio::select! {
             biased;
+            error = stop::requested() => Err(error),
             reached = core.window.wait(line, wait, request) => Ok(reached?.value),
             never = log_if_lasting("counter", &self.name) => never,
         }

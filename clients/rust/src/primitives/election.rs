@@ -223,6 +223,15 @@ impl Leadership {
         core.with_grants(|grants| grants.step_down(self.term(), deadline));
     }
 
+    /// See [`Held::enclose`].
+    pub(crate) async fn enclose<F: Future>(
+        &self,
+        grace: Duration,
+        work: Pin<&mut F>,
+    ) -> Result<F::Output, LossReason> {
+        self.held.enclose(grace, work).await
+    }
+
     fn is_asked(&self) -> bool {
         self.step_down.borrow().is_some()
     }
@@ -240,6 +249,7 @@ impl Leadership {
     /// # Errors
     /// [`Error::NotHolder`] or [`Error::SessionLost`] if leadership was lost.
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), Error> {
+        self.session().core().transport().allow_write()?;
         let guard = Arc::clone(&self.proclaim_lock).lock_owned().await;
         let core = Arc::clone(self.session().core());
         let proclamation = Proclamation {
@@ -268,14 +278,21 @@ impl Leadership {
     }
 
     /// Resigns and waits for the cluster to confirm, for as long as the session lives. If the
-    /// future is dropped, the resignation continues in the background. It also succeeds for a
-    /// leader that a transfer has forced out, and lets the successor lead at once, so stop the
-    /// leader's work first.
+    /// future is dropped, the resignation continues in the background. If the leader was forced out,
+    /// this lets the successor lead at once, so stop the leader's work first. After a transfer's
+    /// deadline, it still succeeds.
     ///
     /// # Errors
     /// [`Error::NotHolder`] or [`Error::SessionLost`] if leadership was already lost.
     pub async fn resign(self) -> Result<(), Error> {
-        self.held.release().await
+        let loss = self.session().core().loss_of(self.term());
+        let loss = loss.filter(|_| self.step_down_within().is_none());
+        self.held.release().await?;
+        // The cluster accepts this from a leader that an operator has forced out.
+        loss.map_or(Ok(()), |reason| {
+            let message = reason.to_string();
+            Err(Error::NotHolder { message })
+        })
     }
 
     /// Resigns even if clones remain, which would block the successor.
@@ -323,8 +340,9 @@ impl Proclamation {
 /// after the resignation.
 ///
 /// When leadership is lost, `stand_by` drops the future that `active` returned; tasks it spawned
-/// must stop on their own. The future may keep running briefly until the executor drops it, so a
-/// stale leader's writes are harmless only if the storage checks the term.
+/// must stop on their own. Until its next `await`, its writes through this client fail with
+/// [`Error::LockLost`], and its result is then discarded. Writes to other storage are harmless only if
+/// that checks the term.
 ///
 /// ```no_run
 /// # async fn example(session: conclave_client::Session) -> Result<(), conclave_client::Error> {
@@ -354,30 +372,33 @@ where
         // The function may panic before it returns its future.
         let call = &mut active;
         let shared = Arc::clone(&leadership);
-        let mut active = pin!(AssertUnwindSafe(async move { call(shared).await }).catch_unwind());
-        tokio::select! {
-            biased;
-            reason = leadership.lost() => {
+        let ended = {
+            let active = pin!(AssertUnwindSafe(async move { call(shared).await }).catch_unwind());
+            leadership.enclose(Duration::ZERO, active).await
+        };
+        let done = match ended {
+            Ok(done) => done,
+            Err(reason) => {
                 tracing::info!(election = leadership.name(), %reason, "leadership lost");
+                continue;
             }
-            done = &mut active => {
-                if done.is_err() {
-                    leadership.mark_failed();
-                } else if leadership.is_asked() || leadership.is_told.load(Ordering::Relaxed) {
-                    tracing::info!(election = leadership.name(), "stepping down; discarding the result");
-                    if let Err(error) = leadership.hand_over().await {
-                        tracing::debug!(%error, "failed to resign the leadership");
-                    }
-                    continue;
-                }
-                // If `active` has kept a clone, leadership ends when the last clone is dropped.
-                if let Some(leadership) = Arc::into_inner(leadership)
-                    && let Err(error) = leadership.resign().await
-                {
-                    tracing::debug!(%error, "failed to resign the leadership");
-                }
-                return Ok(done.unwrap_or_else(|panic| resume_unwind(panic)));
+        };
+        if done.is_err() {
+            leadership.mark_failed();
+        } else if leadership.is_asked() || leadership.is_told.load(Ordering::Relaxed) {
+            let election = leadership.name();
+            tracing::info!(election, "stepping down; discarding the result");
+            if let Err(error) = leadership.hand_over().await {
+                tracing::debug!(%error, "failed to resign the leadership");
             }
+            continue;
         }
+        // If `active` has kept a clone, leadership ends when the last clone is dropped.
+        if let Some(leadership) = Arc::into_inner(leadership)
+            && let Err(error) = leadership.resign().await
+        {
+            tracing::debug!(%error, "failed to resign the leadership");
+        }
+        return Ok(done.unwrap_or_else(|panic| resume_unwind(panic)));
     }
 }

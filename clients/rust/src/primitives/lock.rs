@@ -2,7 +2,7 @@
 
 use std::{
     future::IntoFuture,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -16,7 +16,7 @@ use crate::{
     primitives::contention::{Claim, Contended, Held, LockOptions, contend},
     session::{Session, shared::SessionSource},
     session_state::LossReason,
-    transport::{CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header},
+    transport::{CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, block, impl_with_header},
 };
 
 impl_with_header! {
@@ -57,6 +57,8 @@ pub struct LockRequest {
     others: Vec<v1::LockSpec>,
     owner: String,
     party: String,
+    /// The token of the grant whose holder makes the request.
+    outer: Option<u64>,
     wait: Option<Duration>,
     terms: LockOptions,
 }
@@ -124,6 +126,7 @@ impl LockRequest {
             others: Vec::new(),
             owner: String::new(),
             party: String::new(),
+            outer: None,
             wait: None,
             terms: LockOptions::default(),
         }
@@ -135,6 +138,7 @@ impl LockRequest {
         LockRequest {
             owner: owner.clone(),
             party: if party.is_empty() { owner } else { party }.clone(),
+            outer: Some(outer.token()),
             ..outer.session().lock(name)
         }
     }
@@ -229,9 +233,10 @@ impl LockRequest {
     }
 
     /// Acquires the lock, runs `work`, and waits for the release. Returns the result of `work`, which
-    /// may itself be an error. If the lock is lost, `work` is dropped at its next `await`; tasks that
-    /// it has spawned must stop by themselves. Since `work` borrows the guard, write it as
-    /// `async |guard| …`, and not as `|guard| async { … }`.
+    /// may itself be an error. If the lock is lost, `work` is dropped at its next `await`, and until
+    /// then its writes through this client fail with [`Error::LockLost`]; see
+    /// [`despite_loss`](crate::despite_loss). Tasks that it has spawned must stop by themselves. Since
+    /// `work` borrows the guard, write it as `async |guard| …`, and not as `|guard| async { … }`.
     ///
     /// ```no_run
     /// # async fn example(client: conclave_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -246,13 +251,12 @@ impl LockRequest {
     /// lost between its grant and the release, even if `work` has finished.
     pub async fn run<T>(self, work: impl AsyncFnOnce(&LockGuard) -> T) -> Result<T, Error> {
         let guard = self.await?;
-        let done = tokio::select! {
-            biased;
-            reason = guard.lost() => Err(reason),
-            done = async { work(&guard).await } => Ok(done),
+        let done = {
+            let work = pin!(async { work(&guard).await });
+            guard.0.enclose(Duration::ZERO, work).await
         };
         let done = done.map_err(|reason| guard.session().explain_loss(&reason.to_string()));
-        // Also after a loss, since the other locks of a set stay blocked until then.
+        // Also after a loss, since the successor waits for it, as do those of a set's other locks.
         let message = match (done, Box::pin(guard.release()).await) {
             (Ok(done), Ok(())) => return Ok(done),
             // The lock is still held, and its release continues in the background.
@@ -270,9 +274,17 @@ impl LockRequest {
             others,
             mut owner,
             party,
+            outer,
             wait,
             terms,
         } = self;
+        source.transport().allow_write()?;
+        if let (SessionSource::Fixed(session), Some(token)) = (&source, outer)
+            && let Some(reason) = session.core().with_grants(|it| it.loss(token).cloned())
+            && !block::is_exempt()
+        {
+            return Err(block::refusal(&reason));
+        }
         if owner.is_empty() && matches!(source, SessionSource::Shared(_)) {
             owner = new_owner();
         }
@@ -372,14 +384,16 @@ impl LockGuard {
     }
 
     /// Resolves with the reason when the lock is lost: the session ended, an operator
-    /// force-released it, or its key was deleted. Work under the lock must then stop. Cancel safe.
+    /// force-released it, or its key was deleted. Work under the lock must then stop. After a forced
+    /// release, the successor waits until this guard is released or dropped. Cancel safe.
     pub async fn lost(&self) -> LossReason {
         self.0.lost().await
     }
 
     /// Requests another lock while holding this one. The request has this lock's owner by default,
     /// so [`Client::deadlocks`] knows that this lock's holder is waiting. If you set another owner,
-    /// it knows that only if the outermost lock has a non-empty [owner](LockRequest::owner).
+    /// it knows that only if the outermost lock has a non-empty [owner](LockRequest::owner). Once this
+    /// lock is lost, the request fails with [`Error::LockLost`] or [`Error::SessionLost`].
     pub fn lock(&self, name: impl Into<String>) -> LockRequest {
         LockRequest::nested(&self.0, name)
     }

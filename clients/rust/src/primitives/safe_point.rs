@@ -226,6 +226,7 @@ impl Client {
         at: u64,
         ttl: Duration,
     ) -> Result<(), Error> {
+        self.transport.allow_write()?;
         let request = || HoldSafePointRequest {
             name: self.namespace.name(name),
             id: id.to_owned(),
@@ -251,8 +252,9 @@ impl Client {
             };
             async move { SafePointClient::new(line).release(request).await }
         };
-        let response = self.transport.once(CALL_TIMEOUT, call).await;
-        Ok(response?.released)
+        let attempt = |limit| self.transport.attempt(limit, call);
+        let response = self.transport.retry_until_applied(CALL_TIMEOUT, attempt);
+        Ok(response.await?.released)
     }
 }
 
@@ -264,6 +266,7 @@ fn check(session: &Session) -> Result<(), Error> {
 }
 
 async fn advance(transport: &Arc<Transport>, name: &str, keep: Duration) -> Result<u64, Error> {
+    transport.allow_write()?;
     let request = || AdvanceSafePointRequest {
         name: name.to_owned(),
         keep_ms: ms(keep),

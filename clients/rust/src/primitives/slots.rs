@@ -100,7 +100,8 @@ impl Slots {
     }
 
     /// How long work may keep running after its slot is lost, before it is dropped. The default is
-    /// zero, since the slot may already have another owner.
+    /// zero, since the slot may already have another owner. Meanwhile, its writes through this client
+    /// fail with [`Error::LockLost`], except in [`despite_loss`](crate::despite_loss).
     #[must_use = "this returns the changed handle"]
     pub fn grace(mut self, grace: Duration) -> Slots {
         self.grace = grace;
@@ -224,6 +225,7 @@ impl Slots {
     pub async fn resume(&self, value: impl Into<Bytes>) -> Result<(), Error> {
         let request = self.drain_request(value.into(), true);
         let transport = &self.client.transport;
+        transport.allow_write()?;
         let resumed = transport.retry_call(CALL_TIMEOUT, || Alone(request.clone()));
         resumed.await.map(drop)
     }

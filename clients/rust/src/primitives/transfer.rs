@@ -73,6 +73,7 @@ impl Client {
         expected: Duration,
         is_idempotent: bool,
     ) -> Result<C::Response, Error> {
+        self.transport.allow_write()?;
         let limit = Some(expected.saturating_add(OVERRUN_MAX));
         let mut backoff = Backoff::default();
         let mut failing_since = Instant::now();

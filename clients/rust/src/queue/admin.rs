@@ -1,25 +1,26 @@
 //! Job queue calls that need no session: inspection, configuration, repair and schedules.
 
+mod batches;
 mod claims;
 mod deletion;
 mod find;
 mod groups;
 mod matching;
-mod ordering;
+mod options;
 mod schedules;
 
 use std::{sync::Arc, time::Duration};
 
 use conclave_proto::v1::{
-    self, JobInfo, QueueInfo, QueuePolicy, QueueSettings, ShowJobsRequest,
-    queue_client::QueueClient, show_jobs_request::Which,
+    self, JobInfo, QueueInfo, ShowJobsRequest, queue_client::QueueClient, show_jobs_request::Which,
 };
 
 pub use self::{
+    batches::BatchProgress,
     find::{JobSearch, Redriven},
     groups::{GroupLimits, GroupSearch, LargestGroups},
     matching::ChangeProgress,
-    ordering::{BatchProgress, SetQueuePolicyRequest},
+    options::QueueOptions,
     schedules::Rule,
 };
 use crate::{
@@ -30,8 +31,7 @@ use crate::{
         outcome::{self, JobOutcome},
     },
     transport::{
-        ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, Transport,
-        impl_with_header, pages,
+        CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, Transport, impl_with_header, pages,
     },
 };
 
@@ -128,54 +128,6 @@ impl QueueAdmin {
         self.transport()?
             .read(CALL_TIMEOUT, LIST_TIMEOUT, call)
             .await
-    }
-
-    /// Updates a queue's settings, creating the queue if necessary. Settings that are `None` are
-    /// unchanged.
-    pub async fn configure(&self, queue: &str, settings: QueueSettings) -> Result<(), Error> {
-        let request = v1::ConfigureQueueRequest {
-            queue: queue.to_owned(),
-            settings: Some(settings),
-        };
-        let call = |line| {
-            let request = request.clone();
-            async move { QueueClient::new(line).configure(request).await }
-        };
-        let configured = self
-            .transport()?
-            .retry(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
-            .await;
-        configured.map(drop)
-    }
-
-    /// Like [`QueueAdmin::configure`], and atomically updates the queue's policy too.
-    ///
-    /// ```no_run
-    /// # async fn example(client: conclave_client::Client) -> Result<(), conclave_client::Error> {
-    /// use conclave_client::{QueuePolicy, QueueSettings};
-    ///
-    /// // Across all workers: five jobs at a time, and 100 per second.
-    /// let limits = QueuePolicy {
-    ///     concurrency_max: Some(5),
-    ///     rate_max: Some(100),
-    ///     ..QueuePolicy::default()
-    /// };
-    /// client.queues().set_policy("mail", limits, QueueSettings::default()).await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn set_policy(
-        &self,
-        queue: &str,
-        policy: QueuePolicy,
-        settings: QueueSettings,
-    ) -> Result<(), Error> {
-        let request = v1::SetQueuePolicyRequest {
-            queue: queue.to_owned(),
-            policy: Some(policy),
-            settings: Some(settings),
-            ..v1::SetQueuePolicyRequest::default()
-        };
-        self.set_options(request).await
     }
 
     /// Waits indefinitely until a job is completed, dead or cancelled. To get the result, or the

@@ -21,8 +21,8 @@ use conclave_proto::v1::{
 use crate::{
     error::Error,
     queue::{
-        BoundQueue, Headers, NewJob, PutJob, add_trace, group_snooze, in_queues, merge, ms,
-        outcome::ClaimEnd, progress::Progress, trace::TraceContext,
+        BoundQueue, Headers, NewJob, PutJob, add_trace, delay_ms, group_snooze, in_queues, merge,
+        ms, outcome::ClaimEnd, progress::Progress, trace::TraceContext,
     },
     session::{Core, Session, claims::Tracked, renewals::Renewable as _},
     session_state::LossReason,
@@ -113,8 +113,7 @@ impl Job {
     }
 
     /// Whether the job is dead if this run reports a failure. That can hold in several runs, after a
-    /// snooze or a lost worker, and a job can also die without its handler. So read it only where
-    /// an error is caught.
+    /// snooze, and a job can also die without its handler. So read it only where an error is caught.
     pub fn last_attempt(&self) -> bool {
         self.is_last_attempt
     }
@@ -201,7 +200,7 @@ impl Job {
     }
 
     /// What had become of the jobs of each [awaited](NewJob::after) batch when it released this job,
-    /// sorted by name. A batch that had finished before this job was enqueued is absent.
+    /// sorted by name. A batch that was unknown when this job was enqueued is absent.
     pub fn awaited(&self) -> &[BatchOutcome] {
         &self.job.awaited
     }
@@ -220,12 +219,19 @@ impl Job {
     /// Resolves when this claim has ended: the job was cancelled or reassigned, its attempt timed
     /// out, or the session is lost. Work should then stop, since reports no longer take effect. An
     /// ack does not resolve it. Waiting makes no calls: the cluster announces the end.
+    ///
+    /// The job keeps its place in its group, and under its queue's concurrency, until its handler has
+    /// ended, or its [`Claim`] is reported or dropped; but for at most the TTL or 30 seconds.
     pub async fn cancelled(&self) -> ClaimEnd {
         tokio::select! {
             biased;
             reason = self.session.lost() => ClaimEnd::SessionLost(reason),
             end = self.tracked.ended() => end,
         }
+    }
+
+    pub(super) fn tracked(&self) -> Arc<Tracked> {
+        Arc::clone(&self.tracked)
     }
 
     fn claim(&self) -> JobClaim {
@@ -330,7 +336,12 @@ impl Claim {
             guard: self.hold.queue.guard.clone(),
             ..self.acked(result.into())
         };
-        let finished = self.send(finish).await?;
+        let finished = self.send(finish).await;
+        if matches!(finished, Err(Error::ClaimLost { .. })) {
+            // A call that has failed does not tell the cluster that the work has stopped.
+            Box::pin(self.give_back(self.released())).await.ok();
+        }
+        let finished = finished?;
         lost(&finished)?;
         Ok(PutJob::all(finished.numbers, &finished.known))
     }
@@ -348,13 +359,14 @@ impl Claim {
     /// Like [`Claim::nack`], but the job may be retried after `delay` instead of the backoff.
     ///
     /// # Errors
-    /// As [`Claim::ack`].
+    /// As [`Claim::snooze`].
     pub async fn nack_for(self, error: impl Into<String>, delay: Duration) -> Result<(), Error> {
-        let nack = JobNack {
-            delay_ms: Some(ms(delay)),
-            ..self.nacked(error.into())
-        };
-        self.give_back(nack.into()).await
+        let nack = self.nacked(error.into());
+        self.postpone(delay, |ms| {
+            let delay_ms = Some(ms);
+            JobNack { delay_ms, ..nack }.into()
+        })
+        .await
     }
 
     /// Fails the job permanently: it is dead-lettered immediately, without retries.
@@ -374,25 +386,21 @@ impl Claim {
     /// # Errors
     /// As [`Claim::ack`].
     pub async fn release(self) -> Result<(), Error> {
-        let releases = vec![self.job.claim()];
-        self.give_back(Finish {
-            releases,
-            ..Finish::default()
-        })
-        .await
+        self.give_back(self.released()).await
     }
 
     /// Requeues the job to run after `delay`. This does not count as a failure or an attempt.
     ///
     /// # Errors
-    /// As [`Claim::ack`].
+    /// As [`Claim::ack`], and [`Error::InvalidArgument`] above 20 years. The attempt then fails with
+    /// that error.
     pub async fn snooze(self, delay: Duration) -> Result<(), Error> {
-        let snooze = JobSnooze {
+        let snooze = |delay_ms| JobSnooze {
             claim: Some(self.job.claim()),
-            delay_ms: ms(delay),
+            delay_ms,
             group: false,
         };
-        self.give_back(snooze.into()).await
+        self.postpone(delay, |ms| snooze(ms).into()).await
     }
 
     /// Gives the job back without using an attempt, and pauses its whole group for `delay`, which is
@@ -425,6 +433,20 @@ impl Claim {
         lost(&finish.send(&self.hold.queue.session).await?)
     }
 
+    /// Gives the job back with the report for this delay, or fails it if that is too long.
+    async fn postpone(
+        &self,
+        delay: Duration,
+        report: impl FnOnce(u64) -> Finish,
+    ) -> Result<(), Error> {
+        let delay_ms = delay_ms(delay);
+        let finish = match &delay_ms {
+            Ok(ms) => report(*ms),
+            Err(error) => self.nacked(error.to_string()).into(),
+        };
+        self.give_back(finish).await.and(delay_ms.map(drop))
+    }
+
     /// Ends the claim with a report that leaves the job unfinished, and saves its progress.
     async fn give_back(&self, mut finish: Finish) -> Result<(), Error> {
         finish.progress.extend(self.job.progress.for_report());
@@ -449,7 +471,7 @@ impl Claim {
         }
         let hold = Arc::clone(&self.hold);
         let note = move |finished: &Result<_, _>| {
-            if matches!(finished, Ok(_) | Err(Error::ClaimLost { .. })) {
+            if finished.is_ok() {
                 hold.end();
             }
         };
@@ -464,6 +486,13 @@ impl Claim {
             finish.results.push(job_result(self.job.claim(), result));
         }
         finish
+    }
+
+    fn released(&self) -> Finish {
+        Finish {
+            releases: vec![self.job.claim()],
+            ..Finish::default()
+        }
     }
 
     fn nacked(&self, error: String) -> JobNack {

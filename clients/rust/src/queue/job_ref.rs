@@ -8,7 +8,10 @@
 
 use conclave_proto::v1::JobInfo;
 
-use super::{admin::QueueAdmin, outcome::JobOutcome};
+use super::{
+    admin::QueueAdmin,
+    outcome::{JobOutcome, WaitError},
+};
 use crate::error::Error;
 
 /// As much of a body as a finished job keeps. A status is read often, and a body may have 1 MiB.
@@ -71,14 +74,37 @@ impl JobRef {
     }
 
     /// Waits until the job is completed, dead or cancelled. Returns [`JobOutcome::NotFound`] if it is
-    /// gone. Cancel safe, so `tokio::time::timeout` can limit the wait.
+    /// gone, and [`JobOutcome::ResultDropped`] for a completed one that is not
+    /// [kept](crate::NewJob::keep_result). Cancel safe, so `tokio::time::timeout` can limit the wait.
     ///
     /// # Errors
     /// As [`QueueAdmin::wait`].
     pub async fn result(&self) -> Result<JobOutcome, Error> {
-        match self.status().await? {
-            Some(_) => self.queues.wait(self.number).await,
-            None => Ok(JobOutcome::NotFound),
+        self.result_if(|_| true).await
+    }
+
+    /// Like [`JobRef::result`], but the job is not found unless the start of its body fits.
+    pub(crate) async fn result_if(
+        &self,
+        fits: impl FnOnce(&[u8]) -> bool,
+    ) -> Result<JobOutcome, Error> {
+        match self.status().await?.and_then(|info| info.job) {
+            Some(job) if fits(&job.body) => self.queues.wait(self.number).await,
+            _ => Ok(JobOutcome::NotFound),
+        }
+    }
+
+    /// Waits until the job is completed, with or without a result. Cancel safe.
+    ///
+    /// # Errors
+    /// [`WaitError::Client`] as for [`QueueAdmin::wait`], and the other variants if the job ends in
+    /// another way or is gone.
+    pub async fn wait(&self) -> Result<(), WaitError> {
+        match self.result().await? {
+            JobOutcome::Done(_) | JobOutcome::ResultDropped => Ok(()),
+            JobOutcome::Dead(error) => Err(WaitError::Dead(error)),
+            JobOutcome::Cancelled => Err(WaitError::Cancelled),
+            JobOutcome::NotFound => Err(WaitError::NotFound),
         }
     }
 

@@ -7,7 +7,7 @@ use conclave_proto::v1::{self, WaitJobRequest, wait_job_response::Outcome};
 
 use crate::{
     error::{Error, Failure},
-    queue::ms,
+    queue::{ms, stop},
     session::idempotent::long_poll,
     session_state::LossReason,
     transport::{Backoff, CALL_TIMEOUT, Transport, impl_with_header, multiplexer::named_calls},
@@ -28,11 +28,14 @@ const POLL: Duration = Duration::from_secs(20);
 /// How a job finished. Returned by [`JobRef::result`](crate::JobRef::result) and
 /// [`QueueAdmin::wait`](crate::QueueAdmin::wait).
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "the job may be dead or cancelled; `JobRef::wait` fails then"]
 #[non_exhaustive]
 pub enum JobOutcome {
-    /// The job completed with this result, which is empty unless the job is retained.
+    /// The job completed with this result.
     Done(Bytes),
-    /// The job completed, but its result exceeded 64 KiB, did not fit in storage, or is gone.
+    /// The job completed, but has no result: neither it nor its queue had
+    /// [`keep_result`](crate::NewJob::keep_result), or the result exceeded 64 KiB, did not fit in
+    /// storage, or is gone.
     ResultDropped,
     /// The job failed permanently, with this last error.
     Dead(String),
@@ -40,6 +43,38 @@ pub enum JobOutcome {
     Cancelled,
     /// The job never existed, or has finished and is no longer retained.
     NotFound,
+}
+
+impl fmt::Display for JobOutcome {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Done(_) => f.write_str("the job is done"),
+            Self::ResultDropped => f.write_str(
+                "the job is done, but its result was dropped: it needs `keep_result`, and at most 64 KiB",
+            ),
+            Self::Dead(error) => write!(f, "the job is dead: {error}"),
+            Self::Cancelled => write!(f, "{}", WaitError::Cancelled),
+            Self::NotFound => write!(f, "{}", WaitError::NotFound),
+        }
+    }
+}
+
+/// Why [`JobRef::wait`](crate::JobRef::wait) has not seen its job completed.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WaitError {
+    /// The job failed permanently, with this last error.
+    #[error("the job is dead: {0}")]
+    Dead(String),
+    /// The job was cancelled or purged.
+    #[error("the job was cancelled")]
+    Cancelled,
+    /// The job never existed, or has finished and is no longer retained.
+    #[error("the job does not exist, or has finished without `keep_result`")]
+    NotFound,
+    /// The call failed.
+    #[error(transparent)]
+    Client(#[from] Error),
 }
 
 /// Why a claim has ended. Returned by [`Job::cancelled`](crate::Job::cancelled).
@@ -77,13 +112,19 @@ pub(crate) async fn of_job(transport: &Arc<Transport>, number: u64) -> Result<Jo
         .map_err(Error::of_read)?;
     loop {
         return Ok(match response.outcome() {
-            Outcome::Done if response.result_dropped => JobOutcome::ResultDropped,
+            Outcome::Done if response.result_dropped || response.result_not_kept => {
+                JobOutcome::ResultDropped
+            }
             Outcome::Done => JobOutcome::Done(response.result),
             Outcome::Dead => JobOutcome::Dead(response.error),
             Outcome::Cancelled => JobOutcome::Cancelled,
             Outcome::NotFound => JobOutcome::NotFound,
             Outcome::Pending => {
-                response = poll(transport, request(ms(POLL))).await?;
+                response = tokio::select! {
+                    biased;
+                    error = stop::requested() => return Err(error),
+                    polled = poll(transport, request(ms(POLL))) => polled?,
+                };
                 continue;
             }
         });

@@ -10,6 +10,7 @@ use super::{
     job::{Claim, Finish},
     ms,
     set::QueueSet,
+    stop,
 };
 use crate::{
     error::Error,
@@ -87,6 +88,7 @@ impl Take {
     async fn run(self) -> Result<Vec<Claim>, Error> {
         self.queues.check()?;
         self.queues.source.namespace().allow_queues()?;
+        self.queues.source.transport().allow_write()?;
         let session = self.queues.source.session().await?;
         let core = session.core();
         let line = || format!("queues {:?}", BTreeSet::from_iter(self.queues.names()));
@@ -94,7 +96,12 @@ impl Take {
         let started = Instant::now();
         let mut left = self.wait;
         loop {
-            match core.window.wait(line, left, request).await {
+            let taken = tokio::select! {
+                biased;
+                error = stop::requested(), if left != Some(Duration::ZERO) => Err(error),
+                taken = core.window.wait(line, left, request) => taken,
+            };
+            match taken {
                 // A retried request also gets no jobs if its claims have ended in the meantime.
                 Err(Error::WaitTimedOut) => {}
                 claims => return claims,

@@ -3,7 +3,7 @@
 mod handler;
 mod running;
 
-use std::{fmt, future, pin::Pin, sync::Arc, time::Duration};
+use std::{fmt, future, mem, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -45,7 +45,10 @@ const TRANSIENT_REASONS: [&str; 3] = ["TOO_MANY_WAITS", "TOO_MANY_JOBS", "NO_SPA
 /// [`QueueSet::worker`]. It outlasts outages, unless its queues are from a [`Session`].
 ///
 /// A claim lasts as long as the session, unless the job is cancelled or its attempt times out. Then
-/// [`Job::cancelled`] resolves, and the handler is dropped after a [grace period](Worker::grace).
+/// [`Job::cancelled`] resolves, the handler's waits for locks, results and the like fail with
+/// [`Error::ClaimLost`], and the handler is dropped after a [grace period](Worker::grace). The next job
+/// of its group starts once it has ended.
+///
 /// If the session is lost, the jobs are reassigned, so the worker drops all running handlers at
 /// their next `await`. A handler that blocks its thread cannot be dropped. It keeps its
 /// job, since the session is [renewed all the same](crate::ClientBuilder::runtime), but it can hold up
@@ -203,9 +206,11 @@ impl Next {
     /// Gives the follow-up jobs the handler's trace context, which ends with its task.
     fn traced(mut self) -> Next {
         if let Some(context) = self.jobs.first().and_then(|_| TraceContext::current()) {
-            let mut jobs = Vec::from_iter(self.jobs.into_iter().map(|job| job.0));
+            let mut jobs = Vec::from_iter(self.jobs.iter_mut().map(|it| mem::take(&mut it.job)));
             add_trace(&mut jobs, &context);
-            self.jobs = jobs.into_iter().map(NewJob).collect();
+            for (next, traced) in self.jobs.iter_mut().zip(jobs) {
+                next.job = traced;
+            }
         }
         self
     }
@@ -552,7 +557,8 @@ fn log_failure(claim: &Claim, error: &str) {
     tracing::warn!(job, queue, attempt, error, "the job failed");
 }
 
-/// Gives a handler whose claim has ended its grace period, and then drops it.
+/// Gives a handler whose claim has ended its grace period, and then drops it. The release of
+/// the stale claim tells the cluster that the handler has ended, which frees the job's place.
 async fn outlived(
     claim: Claim,
     end: ClaimEnd,
@@ -565,13 +571,26 @@ async fn outlived(
     let job = claim.number();
     let session = Arc::clone(claim.session().core());
     tracing::warn!(job, %end, "stopped the job");
-    claim.end();
     tokio::select! {
-        _ = handler.ended() => {}
+        _ = handler.ended() => return confirm_stop(claim).await,
         () = sleep(grace) => tracing::warn!(job, "dropping a handler that outlived its claim"),
         reason = session.lost() => return Err(Error::SessionLost(reason)),
     }
+    handler.abort();
+    // A task of its own, since a handler that blocks its thread must not keep its slot.
+    let confirmed = tokio::spawn(async move {
+        handler.ended().await.ok();
+        confirm_stop(claim).await
+    });
+    timeout(RELEASE_TIMEOUT, confirmed).await.ok();
     Ok(())
+}
+
+async fn confirm_stop(claim: Claim) -> Result<(), Error> {
+    match claim.release().await {
+        Err(Error::ClaimLost { .. }) => Ok(()),
+        released => unless_lost(released),
+    }
 }
 
 /// Completes a job, waiting while the queue of a follow-up job is full.

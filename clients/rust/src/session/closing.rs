@@ -2,10 +2,9 @@
 //!
 //! A session that could not be closed keeps its locks until it expires. For example, a leader whose
 //! token file is replaced late would campaign in a new session, and wait behind its former one. So a
-//! close is repeated in the background, for up to a TTL, if its token is rejected. The same holds if
-//! its caller gives up, as loops do long before the client has passed over a hung server.
-//!
-//! A close that fails because no server has responded is not repeated.
+//! close is repeated in the background, for up to a TTL, if its token is rejected or no server
+//! responds. The same holds if its caller gives up, as loops do long before the client has passed over
+//! a hung server.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,7 +30,7 @@ pub(super) async fn close(
         transport.runtime().spawn(repeating);
     });
     let result = transport.retry_call(CALL_TIMEOUT, || request).await;
-    if !matches!(&result, Err(error) if transport.is_late_token(error)) {
+    if !matches!(&result, Err(error) if is_temporary(transport, error)) {
         repetition.disarm();
     }
     match result {
@@ -43,12 +42,15 @@ pub(super) async fn close(
 }
 
 async fn repeat(transport: Arc<Transport>, request: CloseSessionRequest, ttl: Duration) {
-    let is_temporary = |error: Error| error.is_retryable() || transport.is_late_token(&error);
     let call = || transport.retry_call(CALL_TIMEOUT, || request);
     let calls = async {
-        while call().await.is_err_and(is_temporary) {
+        while call().await.is_err_and(|it| is_temporary(&transport, &it)) {
             sleep(TOKEN_PAUSE).await;
         }
     };
     timeout(ttl, calls).await.ok();
+}
+
+fn is_temporary(transport: &Transport, error: &Error) -> bool {
+    error.is_retryable() || transport.is_late_token(error)
 }

@@ -95,7 +95,7 @@ where
     (result, is_over)
 }
 
-/// Sends a request with a new ID, retrying until the cluster responds or the session ends. If the
+/// Sends a write with a new ID, retrying until the cluster responds or the session ends. If the
 /// future is dropped, the request may or may not take effect.
 pub(crate) async fn execute<T, F>(
     core: &Core,
@@ -104,6 +104,7 @@ pub(crate) async fn execute<T, F>(
 where
     F: Future<Output = Result<T, Failed>>,
 {
+    core.transport().allow_write()?;
     let _room = core.window.call().await;
     execute_now(core, attempt).await
 }

@@ -1,8 +1,15 @@
 //! The body of a task's job.
 
-use serde::{Serialize, de::DeserializeOwned};
+use std::fmt;
+
+use serde::{
+    Deserializer as _, Serialize,
+    de::{DeserializeOwned, IgnoredAny, MapAccess, Visitor},
+};
 use serde_ignored::Path;
 use serde_json::{Map, Value};
+
+use super::strict::{self, Shape};
 
 /// A task's name, and its arguments by name.
 pub(super) struct Call {
@@ -19,14 +26,52 @@ pub(super) enum Rejection {
     Invalid(String),
 }
 
-pub(super) fn encode(task: &str, args: &impl Serialize) -> Result<String, String> {
+pub(super) fn encode(task: &str, args: &impl Serialize, is_strict: bool) -> Result<String, String> {
+    let changed = |cause: &str| format!("{cause}; a task with `strict(false)` sends it anyway");
+    let shape = is_strict.then(|| strict::check(args)).transpose();
+    let shape = shape.map_err(|cause| changed(&cause))?;
     let args = serde_json::to_string(args).map_err(|error| error.to_string())?;
     let args = match &args[..] {
         "null" => "{}",
+        "{}" if shape == Some(Shape::Present) => {
+            return Err(changed(
+                "`Some` without any argument would arrive as `None`",
+            ));
+        }
         args if args.starts_with('{') => args,
         _ => return Err("arguments travel by name, so they must be a struct or a map".to_owned()),
     };
     Ok(format!(r#"{{"task":{},"args":{args}}}"#, Value::from(task)))
+}
+
+/// The task's name, if this start of a body has it.
+pub(super) fn task_of(start: &[u8]) -> Option<String> {
+    struct Search<'a>(&'a mut Option<String>);
+
+    impl<'de> Visitor<'de> for Search<'_> {
+        type Value = ();
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("a task")
+        }
+
+        fn visit_map<M: MapAccess<'de>>(self, mut fields: M) -> Result<(), M::Error> {
+            while let Some(field) = fields.next_key::<String>()? {
+                if field == "task" {
+                    *self.0 = fields.next_value()?;
+                } else {
+                    fields.next_value::<IgnoredAny>()?;
+                }
+            }
+            Ok(())
+        }
+    }
+
+    let mut name = None;
+    // This fails at the end of a body that was cut.
+    let mut body = serde_json::Deserializer::from_slice(start);
+    body.deserialize_map(Search(&mut name)).ok();
+    name
 }
 
 impl Call {
@@ -47,8 +92,7 @@ impl Call {
         Ok(Call { task, args })
     }
 
-    /// Rejects unknown names, which serde would ignore: a typo must not select a default. Arguments
-    /// inside an `Option` or a newtype are not checked.
+    /// Rejects unknown names, which serde would ignore: a typo must not select a default.
     pub(super) fn into_args<A: DeserializeOwned>(self) -> Result<A, Rejection> {
         let task = self.task;
         let reject =
@@ -61,10 +105,8 @@ impl Call {
         };
         let mut unknown = None;
         let mut note = |path: Path<'_>| {
-            if let Path::Map {
-                parent: Path::Root,
-                key,
-            } = path
+            if let Path::Map { parent, key } = path
+                && is_outermost(parent)
             {
                 unknown.get_or_insert(key);
             }
@@ -78,6 +120,15 @@ impl Call {
                 Rejection::Invalid(format!("task {task:?}: bad arguments: {error}"))
             }),
         }
+    }
+}
+
+/// Whether this is the object of the arguments, perhaps inside an `Option` or a newtype.
+fn is_outermost(path: &Path<'_>) -> bool {
+    match path {
+        Path::Root => true,
+        Path::Some { parent } | Path::NewtypeStruct { parent } => is_outermost(parent),
+        _ => false,
     }
 }
 
@@ -102,6 +153,10 @@ mod tests {
         id: Option<u64>,
     }
 
+    fn encode(task: &str, args: &impl Serialize) -> Result<String, String> {
+        super::encode(task, args, true)
+    }
+
     fn decode<A: DeserializeOwned>(body: &str) -> Result<A, Rejection> {
         Call::decode(body.as_bytes())
             .map_err(Rejection::Invalid)?
@@ -124,6 +179,27 @@ mod tests {
     fn a_float_arrives_unchanged() {
         let args = BTreeMap::from([("share".to_owned(), 96.768_791_211_581_29_f64)]);
         assert_eq!(decode(&encode("a", &args).unwrap()), Ok(args));
+    }
+
+    #[test]
+    fn only_a_task_that_is_not_strict_sends_what_would_change() {
+        let args = BTreeMap::from([("limit", Some(f64::INFINITY))]);
+        assert!(encode("a", &args).unwrap_err().contains("strict(false)"));
+        let sent = super::encode("a", &args, false).unwrap();
+        assert_eq!(sent, r#"{"task":"a","args":{"limit":null}}"#);
+        assert!(encode("a", &Some(BTreeMap::<u8, u8>::new())).is_err());
+    }
+
+    #[test]
+    fn the_start_of_a_body_may_show_its_task() {
+        for (start, name) in [
+            (r#"{"task":"a","args":{"to":"an"#, Some("a")),
+            (r#" {"args": {"task": "b"}, "task": "\u0061"}"#, Some("a")),
+            (r#"{"task":"a long na"#, None),
+            ("to ann", None),
+        ] {
+            assert_eq!(task_of(start.as_bytes()).as_deref(), name, "{start}");
+        }
     }
 
     #[test]
@@ -156,11 +232,16 @@ mod tests {
         struct Strict {
             inner: Option<Box<Strict>>,
         }
+        #[derive(Debug, Deserialize, PartialEq)]
+        struct Wrapped(Option<Mail>);
         let body = r#"{"task":"a","args":{"cc":1}}"#;
         let unknown = Some(Rejection::Unknown(
             r#"task "a": unknown argument "cc""#.to_owned(),
         ));
         assert_eq!(decode::<Mail>(body).err(), unknown);
+        assert_eq!(decode::<Option<Mail>>(body).err(), unknown);
+        assert_eq!(decode::<Wrapped>(body).err(), unknown);
+        assert_eq!(decode::<Option<Strict>>(body).err(), unknown);
         assert!(decode::<serde::de::IgnoredAny>(body).is_ok());
         assert_eq!(decode::<()>(body).err(), unknown);
         assert_eq!(decode::<Strict>(body).err(), unknown);

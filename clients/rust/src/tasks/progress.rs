@@ -2,6 +2,7 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::strict;
 use crate::{
     error::{Error, invalid},
     queue::job::Job,
@@ -22,9 +23,10 @@ impl Job {
     /// Encodes a value for [`Job::set_progress`]. Needs the cargo feature `tasks`.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] if it cannot be encoded as JSON of at most 1,024 bytes.
+    /// [`Error::InvalidArgument`] if it cannot be encoded unchanged, as JSON of at most 1,024 bytes.
     pub fn set_progress_as<T: Serialize + ?Sized>(&self, value: &T) -> Result<(), Error> {
         let unfit = |error| invalid(format!("the progress cannot be encoded: {error}"));
-        self.set_progress(serde_json::to_string(value).map_err(unfit)?)
+        strict::check(value).map_err(unfit)?;
+        self.set_progress(serde_json::to_string(value).map_err(|it| unfit(it.to_string()))?)
     }
 }

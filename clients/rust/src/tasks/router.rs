@@ -8,6 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Task,
     format::{Call, Rejection},
+    strict,
 };
 use crate::{
     error::Error,
@@ -99,7 +100,7 @@ impl Router {
     }
 
     /// Adds a task's handler. What it returns becomes the job's result. One that cannot be encoded
-    /// is dropped with a warning, and the job still completes. A handler with shared state clones
+    /// [unchanged](Task::strict) is dropped with a warning, and the job still completes. A handler with shared state clones
     /// that for each job, as the example of [`Worker`] does.
     ///
     /// # Panics
@@ -112,10 +113,12 @@ impl Router {
         F: Fn(A, Job) -> W + Send + Sync + 'static,
         W: Future<Output = Result<R, TaskError>> + Send + 'static,
     {
-        let name = task.name();
+        let (name, is_strict) = (task.name, task.is_strict);
         let route = move |call: Call, job: Job| {
             let running = handler(call.into_args()?, job);
-            Ok(running.map(move |ended| next(name, ended)).boxed())
+            Ok(running
+                .map(move |ended| next(name, is_strict, ended))
+                .boxed())
         };
         let earlier = self.routes.insert(name, Arc::new(route));
         assert!(earlier.is_none(), "task {name:?} has two handlers");
@@ -156,10 +159,16 @@ fn rejected(rejection: Rejection, attempt: u32) -> Result<Next, String> {
     }
 }
 
-fn next(task: &str, ended: Result<impl Serialize, TaskError>) -> Result<Next, String> {
+fn next(
+    task: &str,
+    is_strict: bool,
+    ended: Result<impl Serialize, TaskError>,
+) -> Result<Next, String> {
     match ended {
         Ok(result) => {
-            let encoded = serde_json::to_vec(&result).unwrap_or_else(|error| {
+            let checked = is_strict.then(|| strict::check(&result)).transpose();
+            let encode = |_| serde_json::to_vec(&result).map_err(|error| error.to_string());
+            let encoded = checked.and_then(encode).unwrap_or_else(|error| {
                 tracing::warn!(task, %error, "dropping a result that cannot be encoded");
                 // Too large to be sent, so the job completes with a dropped result.
                 vec![0; RESULT_BYTES_MAX + 1]

@@ -8,7 +8,9 @@
 
 use std::{collections::HashMap, fmt, time::Duration};
 
-use conclave_proto::v1::{JobInfo, job_info::Status as JobStatus};
+use conclave_proto::v1::{
+    JobInfo, StatusRequest, cluster_client::ClusterClient, job_info::Status as JobStatus,
+};
 
 use crate::{
     client::Client,
@@ -20,6 +22,7 @@ use crate::{
         work::{Next, run_one},
     },
     session::SessionOptions,
+    transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT},
 };
 
 /// Ends a test whose job always snoozes, or enqueues itself.
@@ -45,9 +48,43 @@ pub struct Drained {
 /// jobs that are enqueued meanwhile, and returns when all that remain are dead, blocked, paused until
 /// a resume, or held back for two seconds by a limit. For tasks, pass `|job| router.handle(job)`.
 ///
+/// # Errors
+/// [`Error::InvalidArgument`] with the reason `NOT_DISPOSABLE`, unless the cluster is a
+/// [`Server`](super::Server) or another `conclave dev` without `--data-dir`. A real one would lose next
+/// month's jobs.
+///
 /// # Panics
 /// If jobs can still run after 1,000 attempts.
 pub async fn drain<F, W, N, E>(client: &Client, queue: &str, work: F) -> Result<Drained, Error>
+where
+    F: Fn(Job) -> W,
+    W: Future<Output = Result<N, E>> + Send + 'static,
+    N: Into<Next> + Send + 'static,
+    E: fmt::Display + Send + 'static,
+{
+    let call = |line| async move { ClusterClient::new(line).status(StatusRequest {}).await };
+    let status = client.transport.read(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call);
+    if !status.await?.disposable {
+        let message = "`drain` would consume the future jobs of a real cluster; use `testing::Server` \
+            with a `conclave` of 0.2.0 or later, or call `drain_allowing_real_cluster`";
+        return Err(Error::InvalidArgument {
+            reason: "NOT_DISPOSABLE".to_owned(),
+            message: message.to_owned(),
+        });
+    }
+    Box::pin(drain_allowing_real_cluster(client, queue, work)).await
+}
+
+/// Like [`drain`], on any cluster.
+///
+/// # Panics
+/// As [`drain`].
+#[doc(alias = "allow_real_cluster")]
+pub async fn drain_allowing_real_cluster<F, W, N, E>(
+    client: &Client,
+    queue: &str,
+    work: F,
+) -> Result<Drained, Error>
 where
     F: Fn(Job) -> W,
     W: Future<Output = Result<N, E>> + Send + 'static,

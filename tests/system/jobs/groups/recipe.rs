@@ -1,11 +1,10 @@
 use std::time::Duration;
 
-use conclave_client::{Client, Error, GroupRate, Job, NewJob, Next, QueueOptions};
+use conclave_client::{Client, Error, GroupRate, Job, NewJob, Next};
 
 async fn enqueue(client: &Client) -> Result<(), Error> {
-    let five_a_second = GroupRate { rate_max: Some(5), rate_period_ms: Some(1000), ..Default::default() };
-    let options = QueueOptions { queue: "hooks".into(), group_rate: Some(five_a_second), ..Default::default() };
-    client.queues().set_options(options).await?;
+    let five_a_second = GroupRate { rate_max: Some(5), ..Default::default() };
+    client.queues().configure("hooks", five_a_second).await?;
     client.queue("hooks").put(NewJob::new("order 17 is paid").group("acme")).await.map(drop)
 }
 

@@ -288,7 +288,7 @@ tokio::spawn(client.queue("mail").worker().run_tasks(router));
 
 let job = SEND.job(&Mail { to: "ann".into() })?.priority(5); // or schedule it
 let put = client.queue("mail").put(job).await?;
-println!("{}", SEND.result(&client, put.number).await?);
+println!("{}", SEND.result(&client.queue("mail"), put.number).await?);
 Ok(())
 }),
 |client| Box::pin(async move {

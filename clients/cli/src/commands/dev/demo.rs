@@ -107,6 +107,12 @@ async fn store(client: &Client) -> Result<(), Error> {
         ..QueueSettings::default()
     };
     client.queues().configure("thumbnails", settings).await?;
+    // A customer only owns its exports, so a dead one must not halt the later ones.
+    let of_owners = QueueOptions {
+        unordered: Some(true),
+        ..QueueOptions::default()
+    };
+    client.queues().configure("exports", of_owners).await?;
     let report = NewJob::new("sales by hour").queue("reports");
     client
         .queues()
@@ -285,12 +291,7 @@ async fn notify(client: &Client, session: &Session) -> Result<(), Error> {
         rate_max: Some(2),
         ..GroupRate::default()
     };
-    let options = QueueOptions {
-        queue: "webhooks".to_owned(),
-        group_rate: Some(rate),
-        ..QueueOptions::default()
-    };
-    queues.set_options(options).await?;
+    queues.configure("webhooks", rate).await?;
     let larger = GroupLimits::default().rate(10, Duration::from_secs(1));
     queues.limit_group("webhooks", "globex", larger).await?;
     let worker = session.queue("webhooks").worker().concurrency(3);

@@ -5,7 +5,7 @@ use std::{ffi::OsString, time::Duration};
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::config::args::{self as config, ExportArgs, HistoryArgs, ImportArgs, RollbackArgs};
-use crate::common::{duration, flags, session::Guard};
+use crate::common::{duration, failure::HELD, flags, session::Guard};
 
 #[derive(Debug, Args)]
 pub(crate) struct KvArgs {
@@ -78,28 +78,33 @@ Examples:
   conclave kv get --prefix -- -key             a key that begins with a dash";
 
 const DEL_HELP: &str = "\
-Deleting a missing key is not an error.
+Deleting a missing key is not an error. To delete several single keys at once, use
+`conclave kv txn --then 'del a' --then 'del b'`.
 
 Examples:
   conclave kv del config/color
-  conclave kv del config/ --prefix --prev      show previous values";
+  conclave kv del config/ --prefix --prev      show previous values
+  conclave kv del a m --range                  keys from a to m, exclusive
+  conclave kv del --all                        every key, with those of held locks";
 
 const TXN_HELP: &str = "\
 Conditions: WHAT(KEY) OP VALUE, where WHAT is value, version, create, mod (the
 revisions of its creation and last write) or lease, and OP is =, !=, < or >.
 For a missing key, all numbers are 0. All conditions must hold.
-Operations: put KEY VALUE, get KEY [END], del KEY [END], with the options of these
+Operations: put KEY VALUE, get KEY [END], del KEY, with the options of these
 commands. They are applied atomically, in order, at one revision.
 Quote words with spaces; in double quotes \\n, \\t, \\\", \\\\ and \\xff are bytes.
 Without --if, --then and --else, lines are read from stdin: conditions, an empty
 line, operations, an empty line, else operations.
 
-Exit code 0 even if the conditions fail; the output reports it.
-
 Examples:
   conclave kv txn --if 'create(leader) = 0' --then 'put leader me' --else 'get leader'
   conclave kv txn --if 'mod(balance) = 17' --then 'put balance 90' --then 'put log \"-10\"'
-  printf 'value(\"color\") = \"green\"\\n\\nput color blue\\n\\nget color\\n' | conclave kv txn";
+  printf 'value(\"color\") = \"green\"\\n\\nput color blue\\n\\nget color\\n' | conclave kv txn
+
+Exit codes:
+  73 the conditions did not hold, so the --else operations ran; or the --guard lock is lost
+  64 usage   69 cluster unreachable   1 any other failure";
 
 const KV_WATCH_HELP: &str = "\
 Runs until interrupted, even across server failures: no change is missed or repeated.
@@ -154,7 +159,7 @@ pub(crate) struct UsageArgs {
     pub(crate) limit: usize,
 }
 
-/// The keys that a command reads, deletes or watches.
+/// The keys that a command reads or watches.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Keys {
     /// The key, or the first of a range.
@@ -256,8 +261,24 @@ pub(crate) enum Sort {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DelArgs {
-    #[command(flatten)]
-    pub(crate) keys: Keys,
+    /// The key, or the first of a range.
+    #[arg(required_unless_present = "all", value_parser = flags::bytes())]
+    pub(crate) key: Option<OsString>,
+    /// With --range: the end of the range, exclusive.
+    #[arg(conflicts_with_all = ["prefix", "from"], value_parser = flags::bytes())]
+    pub(crate) end: Option<OsString>,
+    /// All keys from KEY to END.
+    #[arg(long, requires = "end", conflicts_with_all = ["prefix", "from"])]
+    pub(crate) range: bool,
+    /// All keys with this prefix.
+    #[arg(long)]
+    pub(crate) prefix: bool,
+    /// All keys from this one on.
+    #[arg(long, conflicts_with = "prefix")]
+    pub(crate) from: bool,
+    /// Every key, or with --namespace every key in that.
+    #[arg(long)]
+    pub(crate) all: bool,
     /// Show the deleted values.
     #[arg(long)]
     pub(crate) prev: bool,
@@ -276,6 +297,9 @@ pub(crate) struct TxnArgs {
     /// Operation to run otherwise; repeatable.
     #[arg(long = "else", value_name = "OPERATION")]
     pub(crate) otherwise: Vec<OsString>,
+    /// Exit with this code if the conditions do not hold.
+    #[arg(long, value_name = "CODE", default_value_t = HELD)]
+    pub(crate) conflict_exit_code: u8,
     #[command(flatten)]
     pub(crate) guard: Guard,
 }
@@ -325,12 +349,13 @@ processed, which suits commands that synchronize state.
 The raw value is passed on stdin. Environment variables set for the command:
   CONCLAVE_EVENT       put or delete
   CONCLAVE_KEY, CONCLAVE_VALUE
-                       not set if they contain NUL bytes or exceed 64 KiB
   CONCLAVE_REVISION    of the change
   CONCLAVE_CREATE_REVISION, CONCLAVE_VERSION
                        of the key; 0 if it was deleted
   CONCLAVE_LEASE       of the key, in hexadecimal; not set if it has none
   CONCLAVE_PREV_VALUE  the previous value, with --prev
+A variable cannot hold NUL bytes or more than 64 KiB. At such a change, this stops with
+an error, unless --stdin says that the command does not need the variable.
 A failed command is reported on stderr and the watch continues, unless --fail-fast is
 set. The command runs in its own process group, receives the signals sent to
 `conclave watch`, and is killed with it. It is finished once all its descendants exit,
@@ -338,7 +363,7 @@ including background processes: start daemons with `setsid`.
 
 Examples:
   conclave watch config/site -- ./reload.sh
-  conclave watch config/ --prefix --latest --puts-only -- sh -c 'cat > /etc/app/${CONCLAVE_KEY##*/}'
+  conclave watch config/ --prefix --latest --puts-only --stdin -- sh -c 'cat > /etc/app/${CONCLAVE_KEY##*/}'
   conclave watch jobs/ --prefix --puts-only --fail-fast -- ./work.sh
   conclave watch --latest -- -key -- ./reload.sh      a key that begins with a dash
 
@@ -357,6 +382,9 @@ pub(crate) struct WatchArgs {
     /// Exit with the command's exit code if it fails.
     #[arg(long)]
     pub(crate) fail_fast: bool,
+    /// The command reads the value from stdin, so it also runs if a variable cannot be set.
+    #[arg(long)]
+    pub(crate) stdin: bool,
     /// Command to run for each change.
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<OsString>,

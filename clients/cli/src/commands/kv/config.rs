@@ -12,7 +12,7 @@ use conclave_client::{
 };
 use serde_json::json;
 
-use self::args::{ExportArgs, HistoryArgs, ImportArgs, RollbackArgs};
+use self::args::{ExportArgs, HistoryArgs, ImportArgs, RollbackArgs, WriteOptions};
 use super::{guarded, write_failure};
 use crate::common::{
     failure::{Failure, GENERAL, USAGE},
@@ -60,6 +60,9 @@ pub(super) async fn rollback(
     } else {
         args.key.into_vec()
     };
+    if args.prefix && args.prune {
+        allow_pruning(&key, args.write)?;
+    }
     let mut rollback = if args.prefix {
         Rollback::prefix(key.clone(), args.rev)
     } else {
@@ -131,6 +134,7 @@ pub(super) async fn import(
     }
     let mut import = Import::new(prefix.clone(), entries);
     if args.prune {
+        allow_pruning(&prefix, args.write)?;
         import = import.prune();
     }
     if args.write.keep_lease {
@@ -150,6 +154,20 @@ pub(super) async fn import(
     Ok(0)
 }
 
+/// Rejects the empty prefix that an unset variable gives.
+fn allow_pruning(prefix: &[u8], write: WriteOptions) -> Result<(), Failure> {
+    if is_everything(prefix) && !write.all {
+        let message =
+            "the prefix is empty, so --prune could delete any key; add --all if you mean that";
+        return Err(Failure::new(USAGE, message));
+    }
+    Ok(())
+}
+
+fn is_everything(prefix: &[u8]) -> bool {
+    prefix.is_empty() && namespace::get().is_empty()
+}
+
 /// Says how to undo the steps before making any, since this process may be killed between them.
 async fn apply_in_steps(plan: Plan, prefix: &[u8]) -> Result<Changes, Failure> {
     let undo = undo_command(prefix, plan.changes().base_revision);
@@ -167,12 +185,13 @@ async fn apply_in_steps(plan: Plan, prefix: &[u8]) -> Result<Changes, Failure> {
 
 fn undo_command(prefix: &[u8], revision: i64) -> String {
     let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
-    let namespace = match namespace::get() {
+    let scope = match namespace::get() {
+        "" if is_everything(prefix) => " --all".to_owned(),
         "" => String::new(),
         namespace => format!(" --namespace {}", quoted(namespace)),
     };
     let prefix = quoted(&String::from_utf8_lossy(prefix));
-    format!("conclave kv rollback {prefix} --prefix --prune --in-steps --rev {revision}{namespace}")
+    format!("conclave kv rollback {prefix} --prefix --prune --in-steps --rev {revision}{scope}")
 }
 
 /// Rejects a prefix without a separator: `app` would create `appcolor` and prune `apple/`.

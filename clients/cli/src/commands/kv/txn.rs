@@ -83,6 +83,13 @@ fn operation(line: &[u8]) -> Result<Op, Failure> {
         usage(&format!("`{}`: {why}", String::from_utf8_lossy(line)))
     })?;
     Ok(match parsed {
+        Operation::Put(PutArgs { guard, .. }) | Operation::Del(DelArgs { guard, .. })
+            if guard.is_requested() =>
+        {
+            return Err(usage(
+                "a guard covers the whole transaction; pass it to `kv txn` itself",
+            ));
+        }
         Operation::Put(put) if put.value.is_none() && !put.keep_value => {
             return Err(usage("a put in a transaction requires a value"));
         }
@@ -91,7 +98,7 @@ fn operation(line: &[u8]) -> Result<Op, Failure> {
             put_of(put, value.into_vec()).into()
         }
         Operation::Get(get) => get_of(&get).into(),
-        Operation::Del(del) => delete_of(&del).into(),
+        Operation::Del(del) => delete_of(&del)?.into(),
     })
 }
 
@@ -264,7 +271,7 @@ mod tests {
 
     #[test]
     fn a_transaction_text_has_conditions_then_and_else_parts() {
-        let text = "create(a) = 0\n\nput a \"1 2\" --lease 1f\nget b --prefix\n\ndel a c\n";
+        let text = "create(a) = 0\n\nput a \"1 2\" --lease 1f\nget b --prefix\n\ndel a c --range\n";
         let expected = Txn::when([Compare::create_revision("a").equals(0)])
             .then([
                 Op::from(Put::new("a", "1 2").lease(31)),
@@ -279,6 +286,10 @@ mod tests {
             "mod(a) = 1\n\n",
             "\nput a",
             "\nfly a",
+            "\ndel a c",
+            "\ndel '' --prefix",
+            "\ndel \"\\x00\" --from",
+            "\nput a b --guard",
             "\nget\n",
             "\n\n\n\nget a",
         ] {

@@ -155,14 +155,14 @@ pub(crate) struct PutArgs {
         allow_negative_numbers = true
     )]
     pub(crate) priority: i32,
-    /// Delay the job by this long.
+    /// Delay the job by this long; at most 20 years.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) delay: Option<Duration>,
     /// Delay the job until this time: `2026-12-24 18:00` (local time), `2026-12-24T18:00Z`, or
     /// `2026-12-24 18:00 Asia/Tokyo`.
     #[arg(long, value_name = "DATE", conflicts_with = "delay", value_parser = date::parse)]
     pub(crate) at: Option<SystemTime>,
-    /// Jobs in a group start in FIFO order, by default one at a time.
+    /// Jobs in a group start in FIFO order, by default one at a time, and halt at a dead one.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub(crate) group: Option<String>,
     /// Deduplication key: if an unfinished job has it, print that job's number instead.
@@ -180,11 +180,13 @@ pub(crate) struct PutArgs {
     /// Hold the job until all jobs of this batch are done; repeatable.
     #[arg(long, value_name = "NAME", conflicts_with = "group", value_parser = NonEmptyStringValueParser::new())]
     pub(crate) after: Vec<String>,
-    /// Count the dead jobs of the --after batches as finished.
+    /// Count an --after batch that no job has joined as finished, instead of failing.
+    #[arg(long, requires = "after")]
+    pub(crate) allow_empty: bool,
+    /// Run the job even if jobs of the --after batches are dead or were cancelled.
     #[arg(long, requires = "after")]
     pub(crate) even_if_failed: bool,
-    /// Maximum attempts before the job is dead-lettered; by default the queue's. With 2 to 9, a job that
-    /// crashes its worker may run up to ten times.
+    /// Maximum attempts before the job is dead-lettered; by default the queue's.
     #[arg(long, value_name = "N", value_parser = flags::positive)]
     pub(crate) attempts: Option<u32>,
     /// A header for the worker.
@@ -217,6 +219,9 @@ pub(crate) struct WaitArgs {
     /// Maximum time to wait.
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) timeout: Option<Duration>,
+    /// Only wait for the end: print no result, and succeed without one.
+    #[arg(long)]
+    pub(crate) no_result: bool,
 }
 
 #[derive(Debug, Args)]
@@ -243,7 +248,7 @@ pub(crate) struct WorkArgs {
     #[arg(long, conflicts_with = "drain")]
     pub(crate) rejoin: bool,
     /// How long jobs stay claimed if this machine fails: 500ms to 24h.
-    #[arg(long, default_value = "10s", value_parser = duration::parse)]
+    #[arg(long, default_value = "10s", value_parser = duration::parse_hold)]
     pub(crate) ttl: Duration,
     /// The time between SIGTERM and SIGKILL for a job that is cancelled or has timed out.
     #[arg(long, default_value = "5s", value_name = "TIME", value_parser = duration::parse)]
@@ -397,8 +402,7 @@ pub(crate) struct ScheduleArgs {
     /// Replace the job with the --unique key instead of skipping; if it is running, run it again.
     #[arg(long, requires = "key")]
     pub(crate) replace: bool,
-    /// Maximum attempts before a job is dead-lettered; by default the queue's. With 2 to 9, a job that
-    /// crashes its worker may run up to ten times.
+    /// Maximum attempts before a job is dead-lettered; by default the queue's.
     #[arg(long, value_name = "N", value_parser = flags::positive)]
     pub(crate) attempts: Option<u32>,
     /// Enqueue a job for each run missed while the cluster was down.
@@ -419,8 +423,7 @@ pub(crate) struct OneSchedule {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) queue: OneQueue,
-    /// Maximum attempts before a job is dead-lettered; by default 25. With 2 to 9, a job that crashes its
-    /// worker may run up to ten times.
+    /// Maximum attempts before a job is dead-lettered; by default 25. A lost worker uses one too.
     #[arg(long, value_name = "N")]
     pub(crate) attempts: Option<u32>,
     /// Initial retry delay, doubled after each further failure; by default 1s.
@@ -456,7 +459,7 @@ pub(crate) struct CreateArgs {
     /// Delete newly dead-lettered jobs after this long; by default never.
     #[arg(long, value_parser = duration::parse)]
     pub(crate) dead_max: Option<Duration>,
-    /// A dead job blocks its group until it is redriven or cancelled.
+    /// A dead job blocks its group until it is redriven or cancelled; see below for the default.
     #[arg(long, require_equals = true, num_args = 0..=1, default_missing_value = "true", value_parser = flags::switch, value_name = "BOOL")]
     pub(crate) halt_on_dead: Option<bool>,
     /// Maximum concurrent jobs per group; by default 1.

@@ -39,8 +39,8 @@ fn value(name: &str, progress: &BatchProgress) -> Value {
 
 fn text(name: &str, progress: &BatchProgress, stuck: Option<Stuck>) -> String {
     let mut lines = vec![("batch", output::plain(name))];
-    if progress.is_finished {
-        lines.push(("status", "finished, or never used".to_owned()));
+    if progress.total == 0 {
+        lines.push(("status", "never used, or finished long ago".to_owned()));
     } else {
         let finished = progress.done + progress.cancelled;
         lines.extend([

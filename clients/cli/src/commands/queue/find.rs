@@ -28,13 +28,13 @@ pub(crate) struct FindArgs {
     queue: OneQueue,
     /// The body contains this, ignoring ASCII case and JSON's escapes.
     #[arg(long, group = "condition", value_name = "TEXT", value_parser = flags::bytes())]
-    body: Vec<OsString>,
+    body_contains: Vec<OsString>,
     /// The job has this header, with exactly this value.
     #[arg(long = "header", group = "condition", value_name = "NAME=VALUE", value_parser = header)]
     headers: Vec<(String, String)>,
     /// The last error, of which 1,024 bytes are kept, contains this, in the same way.
     #[arg(long, group = "condition", value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
-    error: Vec<String>,
+    error_contains: Vec<String>,
     /// The job is in this group.
     #[arg(long, group = "condition", value_parser = NonEmptyStringValueParser::new())]
     group: Vec<String>,
@@ -48,7 +48,7 @@ pub(crate) struct FindArgs {
     #[arg(long, group = "condition")]
     dead: bool,
     /// Search the kept jobs that are done or cancelled, the last to finish first.
-    #[arg(long, group = "condition", conflicts_with_all = ["headers", "error", "batch", "dead", "redrive", "cancel"])]
+    #[arg(long, group = "condition", conflicts_with_all = ["headers", "error_contains", "batch", "dead", "redrive", "cancel"])]
     finished: bool,
     /// Requeue the matches, as if never attempted; implies --dead.
     #[arg(long, conflicts_with = "cancel")]
@@ -59,6 +59,12 @@ pub(crate) struct FindArgs {
     /// Maximum number of matches; by default 100 are listed, and all are changed.
     #[arg(short = 'n', long, value_name = "N", value_parser = flags::positive)]
     limit: Option<u32>,
+    /// Only for the error that names the new flag.
+    #[arg(long, group = "condition", hide = true)]
+    body: Option<OsString>,
+    /// Likewise.
+    #[arg(long, group = "condition", hide = true)]
+    error: Option<OsString>,
 }
 
 const LISTED: usize = 100;
@@ -127,9 +133,15 @@ impl FindArgs {
 }
 
 fn search(queues: &QueueAdmin, args: &FindArgs, format: Format) -> Result<JobSearch, Failure> {
+    for (flag, value) in [("body", &args.body), ("error", &args.error)] {
+        if value.is_some() {
+            let text = format!("--{flag} is now --{flag}-contains, since it also matches a part");
+            return Err(Failure::new(USAGE, text));
+        }
+    }
     // An unset shell variable must not select every job.
-    if args.body.iter().any(|body| body.is_empty()) {
-        return Err(Failure::new(USAGE, "--body must not be empty"));
+    if args.body_contains.iter().any(|body| body.is_empty()) {
+        return Err(Failure::new(USAGE, "--body-contains must not be empty"));
     }
     let mut names = Vec::from_iter(args.headers.iter().map(|(name, _)| name));
     names.sort_unstable();
@@ -141,10 +153,15 @@ fn search(queues: &QueueAdmin, args: &FindArgs, format: Format) -> Result<JobSea
         .clone()
         .with_short_bodies(if is_whole { 0 } else { render::BODY_BYTES });
     let mut search = queues.find(&args.queue.queue);
-    search = with(search, "body", &args.body, |it, body| {
-        it.body(body.into_vec())
+    search = with(search, "body-contains", &args.body_contains, |it, body| {
+        it.body_contains(body.into_vec())
     })?;
-    search = with(search, "error", &args.error, JobSearch::error)?;
+    search = with(
+        search,
+        "error-contains",
+        &args.error_contains,
+        JobSearch::error_contains,
+    )?;
     search = with(search, "group", &args.group, JobSearch::group)?;
     search = with(search, "batch", &args.batch, JobSearch::batch)?;
     search = with(search, "unique", &args.key, JobSearch::key)?;

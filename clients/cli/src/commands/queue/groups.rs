@@ -47,7 +47,7 @@ pub(super) async fn resume(queues: &QueueAdmin, queue: &str, group: &str) -> Res
 
 pub(super) async fn limit(queues: &QueueAdmin, args: LimitArgs) -> Result<(), Failure> {
     let queue = &args.queue.queue;
-    let info = existing(queues, queue).await?;
+    existing(queues, queue).await?;
     let mut limits = GroupLimits::default();
     if let Some((jobs, period)) = args.rate {
         limits = limits.rate(jobs, period);
@@ -60,7 +60,7 @@ pub(super) async fn limit(queues: &QueueAdmin, args: LimitArgs) -> Result<(), Fa
     }
     queues.limit_group(queue, &args.group, limits).await?;
     if let Some(after) = surprises::group(queues, queue, &args.group).await {
-        surprises::ignored_limits(&info, &after, &args);
+        surprises::ignored_limits(&after, &args);
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ The last column shows a queue's problems:
   groups wait    workers are idle because all jobs are blocked in their groups
   groups paused  some groups start no jobs; `conclave queue groups QUEUE --paused` lists them
   groups halted  dead jobs block their groups until they are redriven or cancelled
+  jobs stopping  cancelled or timed-out jobs keep their places until their workers have stopped them
   jobs held      some jobs wait for a batch; see `conclave queue batch`
   suspects wait  some ready jobs have lost workers, so each worker runs only a few of them at once
   jobs fail      some jobs are waiting for a retry; `conclave queue peek` shows them
@@ -41,9 +42,12 @@ Debouncing. Only the last body runs, once there has been no change for 5 seconds
 Fan-out and fan-in. The second job is held until every page is done:
   seq 500 | conclave queue put pages --lines --batch book-7
   conclave queue put bind book-7 --after book-7
-A batch without unfinished jobs is finished, so enqueue the --after job last. --lines enqueues in
-several calls, and workers may finish the batch between two of them: that releases the jobs that
-already await it, and restarts its counts. Jobs that could wait for each other are rejected.
+Enqueue the --after job last. It is rejected if its batch is unknown, unless it has --allow-empty,
+for a list that may have no items. It is dead if jobs of the batch were cancelled, unless it has
+--even-if-failed. Jobs that could wait for each other are rejected.
+
+A dead job halts its --group by default; see `conclave queue create --help`. If a dead job still
+has the --unique key, the put fails, unless it has --replace.
 
 Exit codes:
   73 queue full, or the --guard lock was lost; nothing was enqueued
@@ -58,7 +62,7 @@ A finished job and its result are retained only if the job or its queue has --ke
 retries and cluster outages.
 
 Exit codes:
-  0 job completed   2 job completed, but its result was dropped
+  0 job completed   2 job completed, but its result was not kept or was dropped (0 with --no-result)
   1 job dead, cancelled or unknown   124 timed out
   64 usage   69 cluster unreachable";
 
@@ -97,9 +101,10 @@ what each queue has left.
 
 The command keeps its job for as long as the session is alive. Its entire process group is killed
 if the session is lost or `conclave` itself is killed. If the job is cancelled or exceeds its
---attempt-timeout, the group receives SIGTERM, then SIGKILL after --grace. On SIGINT or SIGTERM,
-the worker takes no more jobs and lets running ones finish. A second signal is forwarded to the
-commands. With --rejoin, a lost session does not end the worker.
+--attempt-timeout, the group receives SIGTERM, then SIGKILL after --grace. The next job of its
+--group waits until it has exited, for at most --ttl or 30s. On SIGINT or SIGTERM, the worker takes
+no more jobs and lets running ones finish. A second signal is forwarded to the commands, whose jobs
+then run again, whatever their exit codes. With --rejoin, a lost session does not end the worker.
 
 Examples:
   conclave queue work thumbnails -- sh -c 'convert \"$(cat)\" -resize 200 ...'
@@ -152,7 +157,8 @@ A command under `conclave queue work --snooze 1s` that is told to retry after a 
 
 pub(super) const LIMIT: &str = "\
 The limits apply at once, also to jobs that already wait, and running jobs go on. Omitted limits are
-unchanged. They stay until they are set to 0 or the queue is deleted.
+unchanged. They stay until they are set to 0 or the queue is deleted. --concurrency has no effect on
+jobs that were enqueued while --halt-on-dead was set explicitly.
 
 Examples:
   conclave queue create hooks --group-rate 5/s --group-concurrency 4    for each tenant
@@ -193,11 +199,13 @@ Exit codes:
   64 usage, or invalid JSON   69 cluster unreachable   1 any other failure";
 
 pub(super) const BATCH: &str = "\
-A batch exists while it has unfinished jobs, in any queues. Afterwards it is shown as finished,
-without counts, as is a name that was never used. Using the name again starts a new batch.
+A batch may span queues. Once it has finished, it is remembered for an hour, unless space is short.
+Jobs that join it meanwhile continue its counts, unless a job has awaited it: then they start a new
+batch.
 
-Cancelled and purged jobs count as finished. A dead job does not: the jobs that await the batch
-stay held until it is redriven and done, or cancelled, unless they have --even-if-failed.
+If jobs of the batch are cancelled or purged, the jobs that await it are dead at its end, and can be
+redriven. A dead job of the batch holds them until it is redriven and done, or skipped with a cancel.
+With --even-if-failed, they run in both cases.
 Even those stay held while a job of the batch is stuck behind a dead one, which halts its group or
 keeps an earlier stage unfinished. That dead job is shown: redrive or cancel it.
 
@@ -219,26 +227,29 @@ that do not hold up other clients. Try a search without --redrive or --cancel fi
 back, so none of them starts. It spares those that are done. With -n it deletes the oldest matches,
 and later ones may then start. The exit code is 1 if a match could not be changed.
 
---finished searches the jobs that --keep-result has kept, by --group, --unique and --body. They have
-only the first 100 bytes of their bodies.
+--finished searches the jobs that --keep-result has kept, by --group, --unique and --body-contains.
+They have only the first 100 bytes of their bodies.
 
 Examples:
   conclave queue find orders --header customer=42
   conclave queue find exports --group acme --cancel
   conclave queue find exports --group acme --finished
-  conclave queue find mail --error 'timed out' --redrive";
+  conclave queue find mail --error-contains 'timed out' --redrive";
 
 pub(super) const SCHEDULE: &str = "\
-Prints the next three run times. Replaces any schedule with the same name, keeping its run times
-if the rule is unchanged. If the cluster misses one or more runs while it is down, one job is
-enqueued when it recovers. Runs are skipped while the queue is full.
+Prints the next three run times. Replaces the queue's schedule with the same name, keeping its run
+times if the rule is unchanged. A name that belongs to another queue is rejected: unschedule it first.
+If the cluster misses one or more runs while it is down or the queue is full, one job is enqueued
+afterwards.
 
 Examples:
   conclave queue schedule nightly reports all --cron '0 3 * * *' --zone Europe/Berlin
   conclave queue schedule poll feeds --every 30s --unique poll    skipped while one is unfinished
 
 The fields of LINE are minute, hour, day of month, month and day of week (0 or 7 is Sunday). With
-six fields, the first is seconds. Shortcuts such as `@daily` also work.";
+six fields, the first is seconds. Shortcuts such as `@daily` also work. Quartz numbers the days of
+the week differently, so a line in its form (seven fields, or six with `?` as the day of month) must
+name them, as in FRI.";
 
 pub(super) const CREATE: &str = "\
 Omitted settings are unchanged, and 0 selects the default. A queue does not have to be created
@@ -248,7 +259,7 @@ Examples:
   conclave queue create thumbnails --attempts 5 --backoff 10s --backoff-max 10m --jitter 20
   conclave queue create mail --concurrency 5 --rate 100/s --attempt-timeout 1m
   conclave queue create events --jobs-max 10000 --waiting-max 1d --dead-max 7d
-  conclave queue create ledger --halt-on-dead                   nothing overtakes a dead job
+  conclave queue create feeds --halt-on-dead=false              a group goes on after a dead job
   conclave queue create exports --fair --group-concurrency 4    tenants share the workers
   conclave queue create exports --unordered                     and a retry blocks no other job
   conclave queue create hooks --fair --group-rate 5/s           a rate for each tenant
@@ -257,6 +268,10 @@ Groups are set with `conclave queue put --group`. --halt-on-dead, --unordered an
 --group-concurrency apply to jobs enqueued from now on. --halt-on-dead excludes --unordered,
 --waiting-max, --dead-max and a --group-concurrency above 1. To turn a switch off, give it a value,
 as in --fair=false.
+
+Until --halt-on-dead is set, it is on unless the queue has one of those four, --fair or a
+--group-rate. That default spares scheduled jobs, jobs of a batch, and groups with a concurrency of
+their own. If a group only stands for an owner, use --unordered.
 
 --group-rate also applies to jobs that already wait, but not to those without a group.
 `conclave queue limit` gives one group limits of its own.";

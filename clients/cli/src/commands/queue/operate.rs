@@ -270,12 +270,11 @@ async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
     let ordering = changed_only(ordering);
     let policy = changed_only(policy);
     let mut change = QueueOptions {
-        queue: args.queue.queue,
         settings: Some(settings),
         policy,
         ordering,
         unordered: args.unordered,
-        ..QueueOptions::default()
+        group_rate: None,
     };
     if let Some((count, period)) = args.group_rate {
         let rate = change.group_rate.get_or_insert_default();
@@ -285,8 +284,9 @@ async fn create(queues: &QueueAdmin, args: CreateArgs) -> Result<(), Failure> {
     if let Some(burst) = args.group_burst {
         change.group_rate.get_or_insert_default().burst_max = Some(burst);
     }
-    let before = surprises::before(queues, &change.queue).await;
-    queues.set_options(change.clone()).await?;
+    let queue = &args.queue.queue;
+    let before = surprises::before(queues, queue).await;
+    queues.configure(queue, change.clone()).await?;
     surprises::unchanged_backlog(&before, &change);
     Ok(())
 }

@@ -15,7 +15,7 @@ use tokio::io::{Stdin, stdin};
 use super::{
     args::{JobArgs, PutArgs},
     lines::{BODY_BYTES_MAX, Lines},
-    render, surprises, wait,
+    render, wait,
 };
 use crate::common::{
     connect::{connect, signals_after_prompt},
@@ -114,8 +114,7 @@ fn progress(has_lines: bool, count: usize, is_known: bool) -> String {
 /// Does what has to happen before the first job is enqueued.
 async fn prepare(args: &mut PutArgs, global: &Global) -> Result<(), Failure> {
     // This also reads a password from stdin, where it precedes the body.
-    let client = connect(global)?;
-    surprises::empty_batches(&client.queues(), &args.after).await;
+    connect(global)?;
     prepare_wait(args, global).await
 }
 
@@ -163,7 +162,14 @@ fn report_known(put: &[PutJob], args: &PutArgs, format: Format) {
 
 async fn results(put: &[PutJob], limit: Option<Duration>, global: &Global) -> Result<u8, Failure> {
     let numbers = Vec::from_iter(put.iter().map(|put| put.number));
-    wait::run(&connect(global)?.queues(), &numbers, limit, global.output).await
+    wait::run(
+        &connect(global)?.queues(),
+        &numbers,
+        limit,
+        true,
+        global.output,
+    )
+    .await
 }
 
 fn shown(put: &[PutJob], is_many: bool, format: Format) -> Result<u8, Failure> {
@@ -289,6 +295,9 @@ fn job(body: Vec<u8>, args: &PutArgs) -> NewJob {
     }
     for name in &args.after {
         job = job.after(name);
+    }
+    if args.allow_empty {
+        job = job.allow_empty();
     }
     if args.even_if_failed {
         job = job.even_if_failed();

@@ -90,11 +90,12 @@ pub(super) fn problems(queue: &QueueInfo) -> Vec<&'static str> {
             queue.blocked > queue.held
                 && queue.waiting > 0
                 && !settings.paused()
-                && queue.paused_groups == 0,
+                && queue.paused_groups + queue.stopping == 0,
             "groups wait",
         ),
         (queue.paused_groups > 0, "groups paused"),
         (queue.halted_groups > 0, "groups halted"),
+        (queue.stopping > 0, "jobs stopping"),
         (queue.held > 0, "jobs held"),
         (queue.suspects > 0, "suspects wait"),
         (queue.retrying > 0, "jobs fail"),
@@ -168,14 +169,15 @@ pub(super) fn stats(info: &QueueInfo, obstacles: &Obstacles, format: Format) -> 
     Ok(())
 }
 
-/// The ordering settings and counts that differ from those of a plain queue.
+/// Whether groups halt, and the other ordering settings and counts that differ from those of a plain queue.
 fn ordering_lines(info: &QueueInfo) -> impl Iterator<Item = (&'static str, String)> {
     let ordering = info.ordering.unwrap_or_default();
     let yes = |is_on: bool| is_on.then(|| "yes".to_owned());
     let above = |number: u64, usual: u64| (number > usual).then(|| number.to_string());
+    let halts = if ordering.halt_on_dead() { "yes" } else { "no" };
     let rate = info.group_rate.filter(|rate| rate.rate_max() != 0);
     let lines = [
-        ("halt on dead", yes(ordering.halt_on_dead())),
+        ("halt on dead", Some(halts.to_owned())),
         (
             "group concurrency",
             above(ordering.group_concurrency().into(), 1),
@@ -190,6 +192,7 @@ fn ordering_lines(info: &QueueInfo) -> impl Iterator<Item = (&'static str, Strin
         ("groups paused", above(info.paused_groups, 0)),
         ("groups at rate", above(info.rate_limited_groups, 0)),
         ("groups halted", above(info.halted_groups, 0)),
+        ("stopping", above(info.stopping, 0)),
         ("held", above(info.held, 0)),
         ("suspects ready", above(info.suspects, 0)),
     ];
@@ -226,6 +229,7 @@ fn queue(info: &QueueInfo, obstacles: &Obstacles) -> Value {
         "blocked": info.blocked,
         "delayed": info.delayed,
         "claimed": info.claimed,
+        "stopping": info.stopping,
         "dead": info.dead,
         "done": info.done,
         "kept": info.kept,
@@ -575,6 +579,7 @@ pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Resul
                 "attempts_max": job.attempts_max,
                 "next_ms": info.next_ms,
                 "overflows": info.overflows,
+                "waits_for_room": info.waits_for_room,
             });
             put_bytes(&mut value, "body", &job.body);
             value
@@ -582,8 +587,13 @@ pub(super) fn schedules(schedules: &[ScheduleInfo], format: Format) -> io::Resul
         return output::json(&json!({ "schedules": schedules.collect::<Vec<_>>() }));
     }
     let rows = parts.map(|(schedule, job, info)| {
+        let name = output::plain(&schedule.name);
+        if info.waits_for_room {
+            output::report_line(&format!(
+                "`{name}` is overdue, and waits for room in its queue"
+            ));
+        }
         if info.overflows > 0 {
-            let name = output::plain(&schedule.name);
             let jobs = count(info.overflows);
             output::report_line(&format!("`{name}` skipped {jobs}: the queue was full"));
         }

@@ -24,21 +24,6 @@ pub(super) async fn before(queues: &QueueAdmin, queue: &str) -> QueueInfo {
     found.flatten().unwrap_or_default()
 }
 
-pub(super) async fn empty_batches(queues: &QueueAdmin, names: &[String]) {
-    for name in names {
-        let Some(batch) = read(queues.batch(name)).await else {
-            return;
-        };
-        if batch.is_finished {
-            let name = output::plain(name);
-            output::report_line(&format!(
-                "the batch `{name}` has no unfinished jobs, so there is nothing to wait for; \
-                 enqueue its jobs first"
-            ));
-        }
-    }
-}
-
 pub(super) fn skipped_by_redrive(before: &QueueInfo, redriven: u64) {
     if before.dead > redriven {
         let skipped = count(before.dead - redriven);
@@ -102,12 +87,9 @@ pub(super) fn resumed_group(queue: &QueueInfo, before: &GroupInfo) {
     }
 }
 
-pub(super) fn ignored_limits(queue: &QueueInfo, after: &GroupInfo, args: &LimitArgs) {
+pub(super) fn ignored_limits(after: &GroupInfo, args: &LimitArgs) {
     if args.burst.unwrap_or(0) > 0 && after.rate.is_none() {
         report_group(after, "has no --rate of its own, so --burst has no effect");
-    }
-    if args.concurrency.unwrap_or(0) > 1 && queue.ordering.unwrap_or_default().halt_on_dead() {
-        output::report_line("--concurrency has no effect on the jobs of a --halt-on-dead queue");
     }
 }
 

@@ -21,6 +21,7 @@ pub(super) async fn run(
     queues: &QueueAdmin,
     numbers: &[u64],
     limit: Option<Duration>,
+    needs_results: bool,
     format: Format,
 ) -> Result<u8, Failure> {
     let mut signals = Signals::new()?;
@@ -66,7 +67,7 @@ pub(super) async fn run(
             },
             signal = signals.end() => return Err(unfinished(signal_code(signal.as_raw()), "stopped")),
         };
-        let code = show(*number, &outcome, format)?;
+        let code = show(*number, &outcome, needs_results, format)?;
         if exit_code == 0 {
             exit_code = code;
         }
@@ -94,12 +95,18 @@ async fn outcome(
 }
 
 /// Prints an outcome, and returns its exit code.
-fn show(number: u64, outcome: &JobOutcome, format: Format) -> Result<u8, Failure> {
+fn show(
+    number: u64,
+    outcome: &JobOutcome,
+    needs_result: bool,
+    format: Format,
+) -> Result<u8, Failure> {
     let (status, code, problem) = match outcome {
         JobOutcome::Done(_) => ("done", 0, String::new()),
+        JobOutcome::ResultDropped if !needs_result => ("done", 0, String::new()),
         JobOutcome::ResultDropped => {
-            let why = "is done, but its result was dropped: it exceeded 64 KiB, there was no space \
-                for it, or it is no longer stored";
+            let why = "is done, but its result was dropped: it needs --keep-result, space, and at \
+                most 64 KiB; --no-result only waits for the end";
             ("done", CORRUPT, why.to_owned())
         }
         JobOutcome::Dead(error) => (
@@ -116,6 +123,7 @@ fn show(number: u64, outcome: &JobOutcome, format: Format) -> Result<u8, Failure
     let mut value =
         json!({ "number": number, "status": status, "result_dropped": code == CORRUPT });
     match (outcome, format) {
+        (JobOutcome::Done(_), _) if !needs_result => {}
         (JobOutcome::Done(result), Format::Table) => output::bytes(result)?,
         (JobOutcome::Done(result), Format::Json) => put_bytes(&mut value, "result", result),
         (JobOutcome::Dead(error), _) => value["error"] = error.as_str().into(),

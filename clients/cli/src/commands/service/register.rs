@@ -221,6 +221,6 @@ fn metadata(text: &str) -> Result<Value, String> {
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {
-    let ttl = Some(duration::parse(text)?).filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl));
+    let ttl = Some(duration::parse_hold(text)?).filter(|ttl| (TTL_MIN..=TTL_MAX).contains(ttl));
     ttl.ok_or_else(|| "must be between 2s and 24h".to_owned())
 }

@@ -213,7 +213,15 @@ last: |
         ("a: {<<: 1}", 1, "merged"),
         ("a: 1\nb: c: d", 2, "mapping"),
         ("A=1", 1, "top level"),
+        ("é: 1\ncolor: #f00\nb: 2", 2, "quote"),
+        ("a:\n  color:\t#f00", 2, "quote"),
+        ("a: &x #f00", 1, "quote"),
+        ("a:\n  - b\n  - #f00\n  - c", 3, "quote"),
+        ("a:\n- #f00", 2, "quote"),
     ]);
+    let commented = "a: # none\n#b\nc: #d\n  e: 1 #f\ng:\n#h\ni:\n  -\n  #j\n";
+    let expected = [("a", ""), ("c/e", "1"), ("g", ""), ("i/0", "")];
+    assert_parses(Format::Yaml, commented, &expected);
 }
 
 #[cfg(feature = "yaml")]

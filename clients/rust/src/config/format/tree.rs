@@ -6,7 +6,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 
 use super::{FILE_BYTES_MAX, FormatError, Parsed, VALUES_MAX, too_many_values};
-use crate::config::Entries;
+use crate::config::{Entries, entries::EMPTY_LIST};
 
 /// The maximum nesting depth, which bounds recursion.
 const DEPTH_MAX: usize = 64;
@@ -69,18 +69,22 @@ impl Tree {
         let mut walk = Walk {
             tree: self,
             parsed: Parsed::default(),
+            lists: BTreeSet::new(),
             bytes_left: FILE_BYTES_MAX,
         };
         for field in walk.fields(root, 0)? {
             walk.visit(field.key.clone(), field.value, field.line, 1)?;
         }
-        Ok(walk.parsed.into_entries())
+        let mut entries = walk.parsed.into_entries();
+        entries.lists = walk.lists;
+        Ok(entries)
     }
 }
 
 struct Walk<'a> {
     tree: &'a Tree,
     parsed: Parsed,
+    lists: BTreeSet<Bytes>,
     /// A few lines of aliases can expand exponentially.
     bytes_left: usize,
 }
@@ -90,12 +94,15 @@ impl<'a> Walk<'a> {
         check_depth(depth, line)?;
         self.spend(key.len(), line)?;
         let below = |name: &[u8]| Bytes::from([&key[..], b"/", name].concat());
+        if matches!(self.tree.get(id), Node::List(_)) {
+            self.lists.insert(key.clone());
+        }
         match self.tree.get(id) {
             Node::Text(text) => {
                 self.spend(text.len(), line)?;
                 self.parsed.add(key, text.clone(), line)
             }
-            Node::List(items) if items.is_empty() => self.parsed.add(key, "[]".into(), line),
+            Node::List(items) if items.is_empty() => self.parsed.add(key, EMPTY_LIST.into(), line),
             Node::List(items) => items.iter().enumerate().try_for_each(|(index, item)| {
                 let key = below(index.to_string().as_bytes());
                 self.visit(key, *item, self.tree.0[*item].1, depth + 1)

@@ -24,6 +24,7 @@ pub(super) fn parse(text: &str, document: Option<usize>) -> Result<Entries, Form
     let options = granit_parser::options! { block_scalar_eof_without_line_feed: true };
     let mut parser = Parser {
         events: granit_parser::Parser::new_from_str_with_options(text, options),
+        text,
         anchors: BTreeMap::new(),
         tree: Tree::default(),
     };
@@ -97,6 +98,7 @@ fn is_omitted(event: &Event<'_>) -> bool {
 
 struct Parser<'a> {
     events: granit_parser::Parser<'a, StrInput<'a>>,
+    text: &'a str,
     anchors: BTreeMap<usize, Id>,
     tree: Tree,
 }
@@ -150,6 +152,11 @@ impl<'a> Parser<'a> {
                 let message = "unsupported tag; quote a value that starts with `!`";
                 return Err(FormatError::at(line, message));
             }
+            _ if is_omitted(&event) && self.is_before_hash(span) => {
+                let message = "the value is taken for a comment; quote a value that starts with `#`, \
+                    or put a space after the `#` of a comment";
+                return Err(FormatError::at(line, message));
+            }
             _ if is_omitted(&event) => Node::Text(Bytes::new()),
             (Some((text, _)), _) => Node::Text(text.to_owned().into()),
             _ if matches!(event, Event::MappingStart { .. }) => self.map(depth)?,
@@ -159,6 +166,18 @@ impl<'a> Parser<'a> {
         self.anchors
             .extend(event.anchor_id().map(|anchor| (anchor, id)));
         Ok(id)
+    }
+
+    /// Whether text such as `#f00` stands where the value with this span is omitted.
+    fn is_before_hash(&self, omitted: Span) -> bool {
+        let at = omitted.start.byte_offset().unwrap_or_default();
+        let (before, after) = self.text.split_at_checked(at).unwrap_or_default();
+        // The span of a list's item is at the end of its line, and that of a map's value at the colon.
+        let line = (after.is_empty() || after.starts_with(['\r', '\n']))
+            .then(|| before.rsplit('\n').next()?.trim_start().strip_prefix('-'));
+        let rest = line.flatten().or(after.strip_prefix(':')).unwrap_or(after);
+        let comment = rest.trim_start_matches([' ', '\t', '-']).strip_prefix('#');
+        comment.is_some_and(|it| it.starts_with(|first: char| !first.is_whitespace()))
     }
 
     fn list(&mut self, depth: usize) -> Result<Node, FormatError> {

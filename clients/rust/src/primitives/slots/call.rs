@@ -1,12 +1,9 @@
 //! One call of the user's work, for one grant of a slot.
 
-use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use tokio::{
-    sync::Mutex,
-    time::{sleep, timeout},
-};
+use tokio::{sync::Mutex, time::timeout};
 
 use super::Slot;
 
@@ -30,23 +27,16 @@ pub(super) async fn run(work: Work, slot: Slot, turn: Arc<Mutex<()>>, grace: Dur
     if slot.is_stepping_down() {
         return slot;
     }
-    let interrupted = async {
-        let reason = slot.lost().await;
-        tracing::info!(slot = slot.name(), %reason, "slot lost");
-        if !grace.is_zero() {
-            sleep(grace).await;
-        }
+    let ended = {
+        // The function may panic before it returns its future.
+        let call = pin!(AssertUnwindSafe(async { work(slot.clone()).await }).catch_unwind());
+        let ended = slot.leadership.enclose(grace, call).await;
+        ended.map(|it| it.unwrap_or_else(|_| Err("it panicked".to_owned())))
     };
-    // The function may panic before it returns its future.
-    let call = AssertUnwindSafe(async { work(slot.clone()).await }).catch_unwind();
-    tokio::select! {
-        biased;
-        () = interrupted => {}
-        ended = call => {
-            if let Err(error) = ended.unwrap_or_else(|_| Err("it panicked".to_owned())) {
-                tracing::warn!(slot = slot.name(), %error, "the work of a slot failed");
-            }
-        }
+    match ended {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::warn!(slot = slot.name(), %error, "the work of a slot failed"),
+        Err(reason) => tracing::info!(slot = slot.name(), %reason, "slot lost"),
     }
     timeout(RESTART_PAUSE, slot.stepping_down()).await.ok();
     slot

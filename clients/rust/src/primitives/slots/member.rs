@@ -132,6 +132,7 @@ impl Member {
 
     async fn join(&self, count: u32, value: &Bytes) -> Result<(), Error> {
         let core = self.session.core();
+        core.transport().allow_write()?;
         let attempt = |number| {
             let request = JoinSlotsRequest {
                 name: self.name.clone(),

@@ -12,7 +12,7 @@ use super::QueueAdmin;
 use crate::{
     error::Error,
     queue::{
-        group_snooze,
+        delay_ms, group_snooze,
         job::{job_result, lost, shortened},
         ms, progress,
     },
@@ -91,7 +91,7 @@ impl QueueAdmin {
     pub async fn snooze(&self, number: u64, token: u64, delay: Duration) -> Result<(), Error> {
         let snooze = JobSnooze {
             claim: Some(JobClaim { number, token }),
-            delay_ms: ms(delay),
+            delay_ms: delay_ms(delay)?,
             group: false,
         };
         let request = v1::FinishJobsRequest {
@@ -154,7 +154,7 @@ impl QueueAdmin {
         let nack = JobNack {
             claim: Some(claim),
             error: shortened(error.to_owned()),
-            delay_ms: delay.map(ms),
+            delay_ms: delay.map(delay_ms).transpose()?,
             dead,
         };
         let request = v1::FinishJobsRequest {
@@ -207,7 +207,8 @@ impl QueueAdmin {
             let request = request.clone();
             async move { QueueClient::new(line).finish(request).await }
         };
-        let finished = self.transport()?.once(CALL_TIMEOUT, call).await;
-        lost(&finished?)
+        let transport = self.transport()?;
+        let attempt = |limit| transport.attempt(limit, call);
+        lost(&transport.retry_until_applied(CALL_TIMEOUT, attempt).await?)
     }
 }

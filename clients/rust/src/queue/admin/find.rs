@@ -23,7 +23,7 @@ impl_with_header! {
 ///
 /// ```no_run
 /// # async fn example(queues: conclave_client::QueueAdmin) -> Result<(), conclave_client::Error> {
-/// let mut search = queues.find("mail").error("timed out").dead_only();
+/// let mut search = queues.find("mail").error_contains("timed out").dead_only();
 /// while let Some(jobs) = search.step().await? {
 ///     jobs.iter().for_each(|job| println!("{}: {}", job.number, job.error));
 /// }
@@ -71,8 +71,10 @@ impl QueueAdmin {
 }
 
 impl JobSearch {
-    /// The body contains this, ignoring ASCII case and JSON's escapes. At most 1,024 bytes.
-    pub fn body(mut self, part: impl Into<Bytes>) -> JobSearch {
+    /// The body contains this, ignoring ASCII case and JSON's escapes, so `order-17` also matches
+    /// `order-170`. At most 1,024 bytes.
+    #[doc(alias = "body")]
+    pub fn body_contains(mut self, part: impl Into<Bytes>) -> JobSearch {
         self.is_doubtful |= !set_once(&mut self.request.body, part.into());
         self
     }
@@ -84,8 +86,9 @@ impl JobSearch {
         self
     }
 
-    /// The error of the last failed attempt contains this, as for [`JobSearch::body`].
-    pub fn error(mut self, part: impl Into<String>) -> JobSearch {
+    /// The error of the last failed attempt contains this, as for [`JobSearch::body_contains`].
+    #[doc(alias = "error")]
+    pub fn error_contains(mut self, part: impl Into<String>) -> JobSearch {
         self.is_doubtful |= !set_once(&mut self.request.error, part.into());
         self
     }
@@ -117,7 +120,7 @@ impl JobSearch {
     /// Searches the [kept](crate::NewJob::keep_result) jobs instead, which are done or cancelled, the
     /// last to finish first. They have only the first 100 bytes of their bodies.
     ///
-    /// The only conditions allowed are [`JobSearch::body`], [`JobSearch::group`] and
+    /// The only conditions allowed are [`JobSearch::body_contains`], [`JobSearch::group`] and
     /// [`JobSearch::key`], and the matches cannot be cancelled or redriven.
     pub fn finished(mut self) -> JobSearch {
         self.request.finished = true;

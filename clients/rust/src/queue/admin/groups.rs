@@ -223,6 +223,7 @@ impl QueueAdmin {
     }
 
     async fn configure_group(&self, request: ConfigureGroupRequest) -> Result<(), Error> {
+        self.transport.allow_write()?;
         let call = || request.clone();
         self.transport()?.retry_call(CALL_TIMEOUT, call).await?;
         Ok(())

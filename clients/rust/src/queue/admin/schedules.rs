@@ -6,7 +6,7 @@ use conclave_proto::v1::{self, ScheduleInfo, queue_client::QueueClient};
 
 use super::QueueAdmin;
 use crate::{
-    error::Error,
+    error::{Error, invalid},
     queue::{NewJob, PutJob, ms},
     transport::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, pages},
 };
@@ -48,7 +48,7 @@ impl Rule {
 }
 
 impl QueueAdmin {
-    /// Schedules a recurring job. Replaces any schedule with the same name, keeping its run times
+    /// Schedules a recurring job. Replaces its queue's schedule of this name, keeping the run times
     /// if the rule is unchanged, so it is safe to call at every startup.
     ///
     /// ```no_run
@@ -64,7 +64,8 @@ impl QueueAdmin {
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] for an invalid cron expression, an unknown time zone, or a job
-    /// that joins or awaits a batch.
+    /// that joins or awaits a batch. [`Error::Server`] with the reason `NAME_IN_USE` if another queue has
+    /// a schedule of this name.
     pub async fn schedule(
         &self,
         name: &str,
@@ -81,9 +82,18 @@ impl QueueAdmin {
         rule: Rule,
         job: impl Into<NewJob>,
     ) -> Result<Vec<SystemTime>, Error> {
+        self.declare_job(name, rule, job.into().checked("")?).await
+    }
+
+    pub(crate) async fn declare_job(
+        &self,
+        name: &str,
+        rule: Rule,
+        job: v1::NewJob,
+    ) -> Result<Vec<SystemTime>, Error> {
         let request = v1::ScheduleJobRequest {
             name: name.to_owned(),
-            job: Some(job.into().0),
+            job: Some(job),
             ..rule.0
         };
         let call = |line| {
@@ -102,20 +112,32 @@ impl QueueAdmin {
             .collect())
     }
 
-    /// Deletes a schedule; jobs it has already enqueued are kept.
+    /// Deletes a schedule of any queue; jobs it has already enqueued are kept.
     pub async fn unschedule(&self, name: &str) -> Result<(), Error> {
+        self.unschedule_in(None, name).await
+    }
+
+    pub(crate) async fn unschedule_in(&self, queue: Option<&str>, name: &str) -> Result<(), Error> {
+        if queue == Some("") {
+            return Err(invalid("the name of the queue is empty".to_owned()));
+        }
+        let transport = self.transport()?;
+        transport.allow_write()?;
         let call = |line| {
             let request = v1::UnscheduleJobRequest {
                 name: name.to_owned(),
-                queue: String::new(),
+                queue: queue.unwrap_or_default().to_owned(),
             };
             async move { QueueClient::new(line).unschedule(request).await }
         };
-        let ended = self
-            .transport()?
-            .retry(CALL_TIMEOUT, ATTEMPT_TIMEOUT, call)
-            .await;
-        ended.map(drop)
+        let attempt = || async move {
+            if queue.is_some() {
+                transport.require_upgrade("a queue's `unschedule`").await?;
+            }
+            transport.attempt(ATTEMPT_TIMEOUT, call).await
+        };
+        let ended = transport.retry_until_response(CALL_TIMEOUT, attempt);
+        ended.await.map(drop)
     }
 
     /// Enqueues a schedule's job now, without changing its run times.

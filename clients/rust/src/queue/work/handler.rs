@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tracing::{Instrument as _, Span};
 
 use super::Next;
-use crate::queue::{failure, job::Job, trace::Attempt};
+use crate::queue::{failure, job::Job, stop, trace::Attempt};
 
 /// A running handler, which is dropped with this value.
 pub(super) struct Handler(JoinHandle<Result<Next, String>>);
@@ -25,13 +25,14 @@ impl Handler {
     {
         let attempt = Attempt::begin(&job);
         let span = span_of(&job);
+        let scope = stop::Scope::of(&job);
         // The handler may panic before it returns its future.
         let work = span.in_scope(|| catch_unwind(AssertUnwindSafe(|| call(job))).map_err(panicked));
         let run = attempt.run(async move {
             let next = work?.await.map_err(|error| failure::describe(&error))?;
             Ok(next.into().traced())
         });
-        Handler(tokio::spawn(run.instrument(span)))
+        Handler(tokio::spawn(scope.run(run).instrument(span)))
     }
 
     /// Drops the handler at its next `await`.

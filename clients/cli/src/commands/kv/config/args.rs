@@ -43,7 +43,8 @@ not written, except for one if all changes are deletions.
 At most 4,000 keys can change, within the server's --max-request-bytes. --in-steps lifts
 both limits, but is not atomic.
 Values keep their text: 01, no, null and $HOME are not interpreted. Nested maps and lists
-become keys such as db/hosts/0. Files may be UTF-8 or UTF-16.
+become keys such as db/hosts/0. A list replaces the stored list, so the keys of its former
+items are deleted. Files may be UTF-8 or UTF-16.
 
 Examples:
   conclave kv import config/ config.yaml --dry-run
@@ -131,6 +132,9 @@ pub(crate) struct WriteOptions {
     /// Use several transactions, for any number of changes. Readers may see only some of them.
     #[arg(long)]
     pub(crate) in_steps: bool,
+    /// Allow --prune with an empty prefix and no namespace.
+    #[arg(long, requires = "prune")]
+    pub(crate) all: bool,
     /// Allow changing a key that is bound to a lease; it keeps the lease.
     #[arg(long)]
     pub(crate) keep_lease: bool,

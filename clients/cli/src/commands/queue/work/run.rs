@@ -30,7 +30,7 @@ use crate::{
         date,
         failure::{Failure, LOST},
         namespace, output,
-        process::{command, exit_code, not_started, pid},
+        process::{command, exit_code, is_termination, not_started, pid},
         space,
     },
 };
@@ -80,12 +80,15 @@ impl Runner {
                 return (watchdog, Err(self.not_started(&error)));
             }
         };
-        let (ended, is_killed) = self.supervise(&claim, group, child).await;
+        let is_told = Cell::new(false);
+        let (ended, is_killed) = self.supervise(&claim, group, child, &is_told).await;
         if let Some(killed) = watchdog.take_if(|_| is_killed) {
             killed.end().await;
             self.orphans.ended(group.leader());
         }
         let reported = match ended {
+            // A command that was told to stop may exit with 0 before its work is done.
+            Ok(Ok(_)) if is_told.get() => unless_stale(released(claim).await),
             Ok(Ok((code, printed))) => self.report(claim, code, printed).await,
             Ok(Err(error)) => Err(error.into()),
             Err(ClaimEnd::SessionLost(reason)) => {
@@ -93,8 +96,11 @@ impl Runner {
                 let text = format!("session lost: {reason}; killing its commands");
                 Err(Failure::new(LOST, text))
             }
-            // Dropping the claim reports it, which no longer has any effect.
-            Err(_) => Ok(()),
+            Err(_) => {
+                // This frees the job's place in its group, now that the command has stopped.
+                claim.release().await.ok();
+                Ok(())
+            }
         };
         (watchdog, reported.map_err(Halt::Failed))
     }
@@ -150,6 +156,7 @@ impl Runner {
         job: &Job,
         group: Group,
         mut child: Child,
+        is_told: &Cell<bool>,
     ) -> (Result<io::Result<(u8, Printed)>, ClaimEnd>, bool) {
         let pipes = Pipes::of(&mut child, self.args.then.is_none());
         let id = pid(&child).expect("the child has not been reaped yet");
@@ -159,7 +166,7 @@ impl Runner {
             biased;
             (code, printed) = &mut running => return (Ok(code.map(|code| (code, printed))), false),
             end = job.cancelled() => end,
-            never = self.pass_signals(group) => never,
+            never = self.pass_signals(group, is_told) => never,
         };
         if !matches!(end, ClaimEnd::SessionLost(_)) {
             self.failures
@@ -178,7 +185,7 @@ impl Runner {
             tokio::select! {
                 _ = &mut running => return (Err(end), false),
                 () = sleep(self.args.grace) => {}
-                never = self.pass_signals(group) => never,
+                never = self.pass_signals(group, is_told) => never,
             }
         }
         group.end();
@@ -218,13 +225,14 @@ impl Runner {
         }
     }
 
-    /// Forwards signals to the group. Never resolves.
-    async fn pass_signals<T>(&self, group: Group) -> T {
+    /// Forwards signals to the group, and notes whether one has told it to stop. Never resolves.
+    async fn pass_signals<T>(&self, group: Group, is_told: &Cell<bool>) -> T {
         let mut signal_state = self.signal_state.clone();
         // Earlier signals are not for this command.
         signal_state.mark_unchanged();
         while signal_state.changed().await.is_ok() {
             if let Some((signal, _)) = signal_state.borrow_and_update().signal {
+                is_told.set(is_told.get() || is_termination(signal));
                 group.signal(signal);
             }
         }
@@ -252,13 +260,7 @@ impl Runner {
                 claim.nack(why(code, &printed.errors)).await
             }
         };
-        match reported {
-            Err(error @ Error::ClaimLost { .. }) => {
-                output::report_line(&error.to_string());
-                Ok(())
-            }
-            reported => Ok(reported?),
-        }
+        unless_stale(reported)
     }
 
     fn record_failure(&self, job: &Job, what: &str) {
@@ -280,8 +282,11 @@ impl Runner {
         }
         let output = conclave_client::Bytes::from(output);
         let mut job = NewJob::new(output.clone()).queue(next);
-        if self.args.inherit {
-            job = job.group(claim.group()).batch(claim.batch());
+        if self.args.inherit && !claim.group().is_empty() {
+            job = job.group(claim.group());
+        }
+        if self.args.inherit && !claim.batch().is_empty() {
+            job = job.batch(claim.batch());
         }
         let mut signal_state = self.signal_state.clone();
         let mut is_reported = false;
@@ -314,13 +319,26 @@ impl Runner {
             }
             tokio::select! {
                 () = sleep(QUEUE_FULL_BACKOFF) => {}
-                _ = signal_state.wait_for(|state| state.is_ending) => {
-                    let number = claim.number();
-                    output::report_line(&format!("job {number} was released and will run again"));
-                    return claim.release().await;
-                }
+                _ = signal_state.wait_for(|state| state.is_ending) => return released(claim).await,
             }
         }
+    }
+}
+
+async fn released(claim: Claim) -> Result<(), Error> {
+    let number = claim.number();
+    output::report_line(&format!("job {number} was released and will run again"));
+    claim.release().await
+}
+
+/// Only prints that a claim had ended before its report.
+fn unless_stale(reported: Result<(), Error>) -> Result<(), Failure> {
+    match reported {
+        Err(error @ Error::ClaimLost { .. }) => {
+            output::report_line(&error.to_string());
+            Ok(())
+        }
+        reported => Ok(reported?),
     }
 }
 
