@@ -56,14 +56,14 @@ func TestJobIsHeldForABatchThatGrows(t *testing.T) {
 
 	must(q.Cancel(ctx, second.Number))(t)
 	equal(t, receive(t, jobs).Number, numbers[0])
-	equal(t, progress(), conclave.BatchProgress{Finished: true})
+	equal(t, progress(), conclave.BatchProgress{Finished: true, Total: 2, Done: 1, Cancelled: 1})
 }
 
 func TestWaiterMayRunAlthoughItsBatchFailed(t *testing.T) {
 	ctx, name := begin(t)
 	q := shared.Client(t).Queue(name)
 	parts := must(q.PutAll(ctx, slices.Repeat([]conclave.NewJob{{Batch: name, Attempts: 1}}, 6)...))(t)
-	waiter := must(q.Put(ctx, conclave.NewJob{After: []string{name, name + "-empty"}, EvenIfFailed: true}))(t)
+	waiter := must(q.Put(ctx, conclave.NewJob{After: []string{name, name + "-empty"}, EvenIfFailed: true, AllowEmpty: true}))(t)
 	must(q.Cancel(ctx, parts[0]))(t)
 	jobs, broken := step(t, ctx, q, 1), errors.New("broken")
 	for _, verdict := range []error{nil, broken, nil, nil, broken} {
