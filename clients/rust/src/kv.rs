@@ -27,10 +27,10 @@ use tonic::Status;
 
 use self::{
     keys::{KeyRange, KeyValue},
-    txn::{Txn, TxnDone, is_read_only},
+    txn::{Txn, TxnDone, check_deletes, is_read_only},
 };
 use crate::{
-    error::{Error, incomplete},
+    error::{Error, incomplete, invalid},
     namespace::{Namespace, Strip},
     transport::{
         CALL_TIMEOUT, READ_TIMEOUT, RESPONSE_BYTES_MAX, TIMEOUT_MAX, Transport,
@@ -257,6 +257,7 @@ impl Kv {
     /// [`Error::OutcomeUnknown`] if no server responded.
     pub async fn delete(&self, delete: impl Into<Delete>) -> Result<Deleted, Error> {
         let request = self.namespace.entered(delete.into().0);
+        check_delete(&request)?;
         if let Some(guard) = &self.guard {
             return match self.write(guard, Write::Delete(request)).await? {
                 Some(Wrote::Delete(response)) => Ok(self.result(response)),
@@ -278,6 +279,7 @@ impl Kv {
     /// [`Error::OutcomeUnknown`] if no server responded.
     pub async fn txn(&self, txn: Txn) -> Result<TxnDone, Error> {
         let request = self.namespace.entered(txn.0);
+        check_deletes(&request)?;
         if let Some(guard) = &self.guard {
             return match self.write(guard, Write::Txn(request)).await? {
                 Some(Wrote::Txn(response)) => Ok(self.result(response)),
@@ -368,7 +370,7 @@ fn client(line: Line) -> KvClient<Line> {
 impl Get {
     /// Reads one key, or a range.
     pub fn new(keys: impl Into<KeyRange>) -> Get {
-        let KeyRange { key, end } = keys.into();
+        let KeyRange { key, end, .. } = keys.into();
         Get(pb::RangeRequest {
             key,
             range_end: end,
@@ -482,10 +484,15 @@ impl Put {
 impl Delete {
     /// Deletes one key, or a range.
     pub fn new(keys: impl Into<KeyRange>) -> Delete {
-        let KeyRange { key, end } = keys.into();
+        let range = keys.into();
         Delete(pb::DeleteRangeRequest {
-            key,
-            range_end: end,
+            // See `check_delete`.
+            key: if range.is_unnamed {
+                Bytes::new()
+            } else {
+                range.key
+            },
+            range_end: range.end,
             prev_kv: false,
         })
     }
@@ -507,6 +514,16 @@ impl<K: Into<KeyRange>> From<K> for Delete {
     fn from(keys: K) -> Delete {
         Delete::new(keys)
     }
+}
+
+/// Explains the empty key of a delete, which any server would reject.
+fn check_delete(delete: &pb::DeleteRangeRequest) -> Result<(), Error> {
+    if delete.key.is_empty() {
+        let advice =
+            "the key or prefix of a delete is empty; for every key, pass `KeyRange::all()`";
+        return Err(invalid(advice.to_owned()));
+    }
+    Ok(())
 }
 
 /// Whether a read may be slow because it returns many keys or must sort the entire range.

@@ -7,7 +7,7 @@ use conclave_client::{
     tasks::{ResultError, Router, Task},
     testing::drain,
 };
-use conclave_harness::Cluster;
+use conclave_harness::{Cluster, reported};
 use conclave_testkit::soon;
 
 use crate::support::{
@@ -28,7 +28,7 @@ async fn a_result_that_was_not_kept_is_no_empty_result() {
     let lenient = cluster.begin(["queue", "wait", &number, "--no-result"]);
     let work = async {
         for waiter in [&strict, &lenient] {
-            conclave_harness::reported(waiter, "still waiting").await;
+            reported(waiter, "still waiting").await;
         }
         ok(&cluster, "work q --drain -- echo 42").await;
     };

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use conclave_client::{KeyRange, Put};
+use conclave_client::{Delete, KeyRange, Put, Txn};
 use conclave_harness::{Cluster, Ended};
 
 use crate::support::cli::{fails, ok};
@@ -44,6 +44,12 @@ async fn a_delete_of_a_range_or_of_everything_has_to_say_so() {
         assert!(ended.code == 64 && ended.stderr.contains(flag), "{ended:?}");
     }
     assert_eq!(import(&cluster, "", "a: 1", &["--prune"]).await.code, 64);
+    let kv = cluster.client().kv();
+    let unnamed = || Delete::new(KeyRange::prefix(""));
+    let in_txn = kv.txn(Txn::default().then([unnamed()])).await.err();
+    for error in [kv.delete(unnamed()).await.err(), in_txn] {
+        assert!(error.unwrap().to_string().contains("KeyRange::all"));
+    }
     ok(&cluster, "kv del a c --range").await;
     assert_eq!(stored(&cluster).await, "c=3 d=4");
     import(&cluster, "", "c: 3", &["--prune", "--all"]).await;

@@ -4,6 +4,7 @@ use std::{fs, time::Duration};
 
 use conclave_client::Error;
 use conclave_harness::{Cluster, Process};
+use conclave_testkit::eventually;
 use tokio::time::timeout;
 
 use crate::support::{
@@ -38,15 +39,16 @@ async fn a_successor_waits_until_the_former_command_has_exited() {
         let cluster = Cluster::ready("forced-command", 1).await;
         let holder = holder(&cluster, line);
         holder.printed("ready").await;
-        let token = cluster.client().leader(name).await.unwrap().unwrap().term;
+        let client = cluster.client();
+        let lock = client.lock_info(name).await.unwrap().unwrap();
+        let token = lock.holder.unwrap().token;
         let unlocked = run(&cluster, &format!("unlock {name} --force --reason test")).await;
         assert!(
             unlocked.stderr.contains("waits until"),
             "{line}: {unlocked:?}"
         );
         fs::write(cluster.directory().join("go"), "").unwrap();
-        let client = cluster.client();
-        let is_free = conclave_testkit::eventually("the end of the wait", || async {
+        let is_free = eventually("the end of the wait", || async {
             let lock = client.lock_info(name).await.unwrap();
             lock.and_then(|it| it.holder)
                 .is_none_or(|it| it.token != token)

@@ -3,7 +3,8 @@
 use std::{convert::Infallible, future, sync::Arc, time::Duration};
 
 use conclave_client::{
-    Client, Error, Leadership, Put, QueueSettings, Rule, Session, SessionOptions, despite_loss,
+    Client, Error, Leadership, LockGuard, Put, QueueSettings, Rule, Session, SessionOptions,
+    despite_loss,
 };
 use conclave_harness::Cluster;
 use conclave_testkit::soon;
@@ -49,7 +50,7 @@ async fn only_the_writes_of_the_blocks_own_client_and_task_fail() {
     let job = queue.put("x").await.unwrap().number;
     let claim = queue.take().await.unwrap().remove(0);
     let (sender, mut checked) = mpsc::unbounded_channel();
-    let block = async |outer: &conclave_client::LockGuard| {
+    let block = async |outer: &LockGuard| {
         let inner = client.lock("inner").run(async |_| {
             force_out(&client, "outer", outer.lost()).await;
             let refused = [

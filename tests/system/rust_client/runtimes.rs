@@ -106,7 +106,8 @@ async fn a_response_that_arrives_while_the_runtime_is_blocked_is_no_timeout() {
     let mut waiting = pin!(queues.wait(number));
     assert!((&mut waiting).now_or_never().is_none());
     thread::sleep(2 * SHORT);
-    soon(waiting).await.unwrap();
+    let outcome = soon(waiting).await.unwrap();
+    assert_eq!(outcome, JobOutcome::Done("".into()));
 }
 
 #[tokio::test]

@@ -336,7 +336,7 @@ fn delete_of(args: &DelArgs) -> Result<Delete, Failure> {
     if let Some(mistake) = mistake {
         return Err(Failure::new(USAGE, mistake));
     }
-    let delete = Delete::new(range);
+    let delete = Delete::new(if args.all { KeyRange::all() } else { range });
     Ok(if args.prev { delete.previous() } else { delete })
 }
 

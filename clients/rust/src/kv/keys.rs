@@ -8,11 +8,19 @@ pub use conclave_proto::etcd::mvccpb::KeyValue;
 use crate::namespace::strip_fields;
 
 /// One key, or a range of keys in byte order. Strings and byte slices convert into a single key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub struct KeyRange {
     pub(crate) key: Bytes,
     /// The range end in etcd's encoding: empty for a single key, a zero byte for no upper bound.
     pub(crate) end: Bytes,
+    /// It has all keys only because a name was empty, which is too little for a delete.
+    pub(super) is_unnamed: bool,
+}
+
+impl PartialEq for KeyRange {
+    fn eq(&self, other: &KeyRange) -> bool {
+        (&self.key, &self.end) == (&other.key, &other.end)
+    }
 }
 
 /// The end of a range that has no upper bound.
@@ -21,17 +29,15 @@ const NO_END: &[u8] = b"\0";
 impl KeyRange {
     /// One key, which must not be empty.
     pub fn key(key: impl Into<Bytes>) -> KeyRange {
-        KeyRange {
-            key: key.into(),
-            end: Bytes::new(),
-        }
+        KeyRange::between(key, Bytes::new())
     }
 
-    /// All keys with this prefix; all keys if it is empty.
+    /// All keys with this prefix; all keys if it is empty, but a delete then fails and needs
+    /// [`KeyRange::all`].
     pub fn prefix(prefix: impl Into<Bytes>) -> KeyRange {
         let key = prefix.into();
         if key.is_empty() {
-            return KeyRange::all();
+            return KeyRange::all_by_default();
         }
         let last = key.iter().rposition(|byte| *byte != u8::MAX);
         let end = last.map_or_else(
@@ -42,19 +48,16 @@ impl KeyRange {
                 end.into()
             },
         );
-        KeyRange { key, end }
+        KeyRange::between(key, end)
     }
 
     /// This key and all keys after it.
     pub fn starting_at(key: impl Into<Bytes>) -> KeyRange {
         let key = key.into();
         if key.is_empty() {
-            return KeyRange::all();
+            return KeyRange::all_by_default();
         }
-        KeyRange {
-            key,
-            end: Bytes::from_static(NO_END),
-        }
+        KeyRange::between(key, NO_END)
     }
 
     /// All keys from `key` (inclusive) to `end` (exclusive).
@@ -62,14 +65,19 @@ impl KeyRange {
         KeyRange {
             key: key.into(),
             end: end.into(),
+            is_unnamed: false,
         }
     }
 
     /// All keys.
     pub fn all() -> KeyRange {
+        KeyRange::between(NO_END, NO_END)
+    }
+
+    fn all_by_default() -> KeyRange {
         KeyRange {
-            key: Bytes::from_static(NO_END),
-            end: Bytes::from_static(NO_END),
+            is_unnamed: true,
+            ..KeyRange::all()
         }
     }
 

@@ -5,7 +5,10 @@ use conclave_proto::etcd::etcdserverpb::{
     self as pb, compare::TargetUnion, request_op, response_op,
 };
 
-use super::{Delete, Deleted, Get, GetResponse, Put, PutResponse, keys::KeyRange, revision};
+use super::{
+    Delete, Deleted, Get, GetResponse, Put, PutResponse, check_delete, keys::KeyRange, revision,
+};
+use crate::error::Error;
 
 /// A transaction: runs one of two lists of operations, depending on whether all conditions hold.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -192,6 +195,15 @@ pub(super) fn is_read_only(txn: &pb::TxnRequest) -> bool {
         Some(request_op::Request::RequestRange(_)) => true,
         Some(request_op::Request::RequestTxn(txn)) => is_read_only(txn),
         _ => false,
+    })
+}
+
+pub(super) fn check_deletes(txn: &pb::TxnRequest) -> Result<(), Error> {
+    let mut ops = txn.success.iter().chain(&txn.failure);
+    ops.try_for_each(|op| match &op.request {
+        Some(request_op::Request::RequestDeleteRange(delete)) => check_delete(delete),
+        Some(request_op::Request::RequestTxn(txn)) => check_deletes(txn),
+        _ => Ok(()),
     })
 }
 

@@ -58,7 +58,7 @@ pub struct Watch(WatchCreateRequest);
 impl Watch {
     /// Watches one key or a range for future changes.
     pub fn new(keys: impl Into<KeyRange>) -> Watch {
-        let KeyRange { key, end } = keys.into();
+        let KeyRange { key, end, .. } = keys.into();
         Watch(WatchCreateRequest {
             key,
             range_end: end,
