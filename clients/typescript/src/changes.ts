@@ -42,8 +42,8 @@ function firstChange(sent: unknown, received: unknown, path: string, isIntact: t
   for (const key of Array.isArray(sent) ? Array.from(sent.keys(), String) : Object.keys(sent)) {
     const part = sent[key];
     const isUnset = part === undefined && !Array.isArray(sent);
-    // JSON itself leaves out functions and symbols.
-    const isLeftOut = members && !(key in members) && typeof part !== "function" && typeof part !== "symbol";
+    const isSent = !["undefined", "function", "symbol"].includes(typeof part);
+    const isLeftOut = isSent && members && !(key in members);
     const change = !isUnset && !isLeftOut && firstChange(part, members?.[key], `${path}.${key}`, isIntact);
     if (change) return change;
   }

@@ -49,7 +49,8 @@ export class Queue {
   constructor(engine: Engine, name: string) {
     requireString("the name of a queue", name);
     this.#engine = engine;
-    this.name = name;
+    // It is compared with the names in responses, so an ID with `toJSON` must become its text.
+    this.name = typeof name === "string" ? name : JSON.parse(JSON.stringify(name));
   }
 
   /** @internal */

@@ -122,11 +122,9 @@ test("a worker runs one suspect at a time, and other jobs beside it", async (t) 
   const queue = cluster.connect(t).queue("suspects");
   await queue.configure({ attempts: 2, backoffMs: 1 });
   for (const _ of [1, 2]) await queue.put("suspect");
-  for (const _ of [1, 2]) {
-    const { session_id } = await cluster.post<{ session_id: string }>("/v1/session/open", { ttl_ms: LONG });
-    await cluster.post("/v1/queue/take", { queue: queue.name, session_id, max: 2, timeout_ms: LONG });
-    await cluster.post("/v3/lease/revoke", { ID: session_id });
-  }
+  const { session_id } = await cluster.post<{ session_id: string }>("/v1/session/open", { ttl_ms: LONG });
+  await cluster.post("/v1/queue/take", { queue: queue.name, session_id, max: 2, timeout_ms: LONG });
+  await cluster.post("/v3/lease/revoke", { ID: session_id });
   await cluster.jobs("suspects", { ready: 2 });
   const next = hold(queue);
   const first = await next();
