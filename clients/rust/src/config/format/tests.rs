@@ -286,11 +286,13 @@ proptest! {
     #[cfg(feature = "yaml")]
     #[test]
     fn yaml_round_trips_all_entries(entries in btree_map(any_bytes(), any_bytes(), 0..6)) {
+        let entries = Entries::from(entries);
         prop_assert_eq!(round_trip(Format::Yaml, &entries), Ok(entries));
     }
 
     #[test]
     fn json_round_trips_text_keys(entries in btree_map(any_text(), any_bytes(), 0..6)) {
+        let entries = Entries::from(entries);
         prop_assert_eq!(round_trip(Format::Json, &entries), Ok(entries));
     }
 
@@ -300,6 +302,7 @@ proptest! {
     ) {
         // Escaped, this would look like a Windows path.
         entries.retain(|_, value| value.get(1..3) != Some(b":\r"));
+        let entries = Entries::from(entries);
         prop_assert_eq!(round_trip(Format::Env, &entries), Ok(entries));
     }
 
