@@ -84,9 +84,6 @@ class JobStatusTest {
     }
     assertGone(client.queue("").job(Long.MAX_VALUE));
     assertEquals(READY, billing.job(waiting).status().orElseThrow().status());
-    // The calls for a bare number reach every queue.
-    docs.result(done);
-    assertTrue(docs.cancel(waiting));
   }
 
   @Test

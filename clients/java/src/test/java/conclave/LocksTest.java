@@ -242,7 +242,7 @@ class LocksTest {
     try (Client client = cluster.settings().connect()) {
       logOf(
           logged -> {
-            Grant lost = client.lock("logged");
+            Grant lost = client.lock("logged").detach();
             revoke(other, lost);
             eventually(() -> logged.contains(lost.session + " was lost: REVOKED"));
             String back = "the cluster is available; the new " + client.session() + " is open";

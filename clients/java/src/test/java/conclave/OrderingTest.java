@@ -72,7 +72,13 @@ class OrderingTest {
     bury(queue, 1);
     queue.put("");
     List<Function<String, JobFilter>> conditions =
-        List.of(ALL::bodyContains, ALL::errorContains, ALL::group, ALL::batch, ALL::key, it -> ALL.header(it, ""));
+        List.of(
+            ALL::bodyContains,
+            ALL::errorContains,
+            ALL::group,
+            ALL::batch,
+            ALL::key,
+            it -> ALL.header(it, ""));
     for (var condition : conditions) {
       assertThrows(IllegalArgumentException.class, () -> condition.apply(""));
       assertThrows(IllegalArgumentException.class, () -> condition.apply(null));

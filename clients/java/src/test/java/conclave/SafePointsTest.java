@@ -81,7 +81,7 @@ class SafePointsTest {
       throws Exception {
     SafePoint gc = client.safePoint("lost");
     Pin lost = gc.pin();
-    Grant grant = client.lock("lost");
+    Grant grant = client.lock("lost").detach();
     revoke(other, grant);
     grant.onLoss().get();
     assertThrows(SessionLostException.class, lost::close);
@@ -100,7 +100,7 @@ class SafePointsTest {
       relay.inject(HANG, "session/watch");
       Pin lost = client.safePoint("checked").pin();
       lost.check();
-      revoke(other, client.lock("checked"));
+      revoke(other, client.lock("checked").detach());
       assertThrows(SessionLostException.class, lost::check);
       Pin next = client.safePoint("checked").pin();
       next.check();

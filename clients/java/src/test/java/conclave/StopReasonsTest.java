@@ -25,7 +25,7 @@ class StopReasonsTest {
   void aCancelATimeoutAndALostSession(Client client, Client other) throws Exception {
     JobQueue queue = client.queue("reasons");
     // This event shows that the stream is open.
-    Grant grant = client.lock("open");
+    Grant grant = client.lock("open").detach();
     forceRelease(other, grant.name());
     grant.onLoss().get();
     run(queue.worker(1, this::awaitStop)::run);

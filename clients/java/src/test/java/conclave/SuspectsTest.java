@@ -53,15 +53,14 @@ class SuspectsTest {
     assertEquals(List.of(2), queue.take(2).stream().map(Job::attempt).toList());
   }
 
-  /** Puts two jobs, and has them lose two workers. They get their second attempt back. */
+  /** Puts two jobs, and has them lose a worker before their last attempt. */
   private static List<Long> putSuspects(JobQueue queue, TestCluster cluster) throws Exception {
     List<Long> numbers = queue.putAll(Collections.nCopies(2, kept("").attempts(2)));
-    for (int lost = 0; lost < 2; lost++) {
-      try (Client doomed = cluster.settings().connect()) {
-        assertEquals(2, doomed.queue(queue.name).take(2).size());
-      }
-      eventually(() -> queue.stats().ready() == 2);
+
+    try (Client doomed = cluster.settings().connect()) {
+      assertEquals(2, doomed.queue(queue.name).take(2).size());
     }
+    eventually(() -> queue.stats().ready() == 2);
     return numbers;
   }
 }

@@ -346,7 +346,7 @@ class TasksTest {
     assertSent(
         new Greet(List.of(person), 1),
         "{'people': [{'first': 'a', 'last': 'b', 'full': 'a b'}], 'count': 1}");
-    assertEquals(Wire.decode("{\"task\": \"echo\"}"), bodyOf(ECHO.job(null)));
+    assertEquals(Wire.decode("{\"task\": \"echo\"}"), bodyOf(ECHO.lenient().job(null)));
   }
 
   record Limited(Integer limit) {

@@ -207,7 +207,7 @@ class WorkersTest {
   void optionsOrderAndDeduplicate(Client client) throws Exception {
     JobQueue queue = client.queue("options");
     NewJob keyed = NewJob.of("old").key("k").keepKey(LONG).group("g").attemptTimeout(LONG);
-    assertEquals(queue.put(keyed), queue.put(NewJob.of("new").key("k").replace()));
+    assertEquals(queue.put(keyed), queue.put(NewJob.of("new").key("k").group("g").replace()));
     queue.putAll(
         List.of(
             NewJob.of("delayed").delay(LONG),
