@@ -25,7 +25,9 @@ use conclave_core::{
 };
 use prost::Message as _;
 
-use super::{Contenders, rules::remove_key, ticket::Ticket, value};
+use super::{
+    Contenders, contenders::candidates::is_movable, rules::remove_key, ticket::Ticket, value,
+};
 use crate::name::contender_key;
 
 /// The value that the key of this holder gets when an operator forces it out; `None` deletes the key.
@@ -41,7 +43,8 @@ pub(super) fn delay_value(
     }
     let stopping_ms = limits::stopping_ms(context.session(record.lease?).ok()?.ttl_ms);
     value::lock_delay_value(record, now, stopping_ms).or_else(|| {
-        contenders.movable(holder)?;
+        let campaign = contenders.candidates.get(holder);
+        campaign.filter(|it| it.slot || is_movable(it))?;
         Some(value::leader_delay(now, stopping_ms).encode_to_vec().into())
     })
 }

@@ -245,6 +245,8 @@ fn finished_batches_are_evicted_like_results_and_are_then_unknown() {
     );
     driver.queue(put([strict(1_999)])).unwrap();
     driver.pass(limits::BATCH_REMEMBERED_MS + 1);
+    // An entry fires only so many timers.
+    driver.pass(0);
     assert_eq!(
         conflict(&mut driver, put([strict(1_999)])),
         Conflict::UnknownBatch
