@@ -67,6 +67,8 @@ test("an election shows its leader and successors", async ({ ui, cluster }) => {
   await expect(ui.row("primary")).toContainText(/ann\s*host-1/);
   await ui.follow("primary");
   await ui.act("Force release primary", "Take primary from ann", { Reason: "failover" });
+  await expect(ui.main).toContainText(/A lock-delay blocks this election for.*bob is next/s);
+  await cluster.call("v1/session/close", { session_id: ann });
   await expect(ui.row("Force release")).toContainText("bob");
   await expect(ui.main).toContainText("No standby");
 });

@@ -20,6 +20,7 @@ test("slots are a picture of who owns what", async ({ ui, cluster }) => {
   await expect(ui.main).toContainText(/ann was asked to step down.*no deadline/s);
   await expect(ui.main).not.toContainText("No standby");
   await ui.act(`Force release shards/${index}`, "from ann", { Reason: "it is stuck" });
+  await cluster.call("v1/lock/force_release", { name: `shards/${index}`, reason: "it has stopped", skip_delay: true });
   await ui.follow("shards");
   await expect(cells(ui, `Slot ${index}: B, host-2`)).toHaveText("B");
 
