@@ -157,6 +157,8 @@ fn a_time_that_was_meant_as_something_else_is_rejected() {
     const NOW_MS: u64 = 1_800_000_000_000;
     let api = Api::start();
     api.put(1, &json!({"queue": "q", "due_ms": NOW_MS}));
+    // As the relay of 0.1.7 does.
+    api.put(1, &json!({"queue": "q", "delay_ms": 3_153_600_000_000_u64}));
     for (field, value) in [
         ("delay_ms", NOW_MS),
         ("due_ms", NOW_MS / 1_000),

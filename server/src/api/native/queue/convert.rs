@@ -24,6 +24,8 @@ const RATE_PERIOD_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1_000;
 
 /// The longest delay. A Unix time in milliseconds, passed as a delay, is more than twice as long.
 const DELAY_MS_MAX: u64 = 20 * RATE_PERIOD_MS_MAX;
+/// The relay of 0.1.7 stores its position in a job with this delay, which is 100 years.
+const RELAY_DELAY_MS: u64 = 36_500 * 24 * 60 * 60 * 1_000;
 /// Times in Unix seconds from 2001 on, which as milliseconds would lie in the early 1970s.
 const UNIX_SECONDS: Range<u64> = 1_000_000_000..100_000_000_000;
 /// The same times in microseconds start here, which as milliseconds is the year 33658.
@@ -31,7 +33,7 @@ const UNIX_MICROSECONDS_MIN: u64 = UNIX_SECONDS.start * 1_000_000;
 
 /// Rejects a delay or a due time that was evidently meant as something else.
 pub(super) fn check_start(delay_ms: u64, due_ms: u64) -> Result<(), Invalid> {
-    let mistake = if delay_ms > DELAY_MS_MAX {
+    let mistake = if delay_ms > DELAY_MS_MAX && delay_ms != RELAY_DELAY_MS {
         "delay_ms: must be at most 20 years; to run a job at a point in time, pass that as its due time"
     } else if UNIX_SECONDS.contains(&due_ms) || due_ms >= UNIX_MICROSECONDS_MIN {
         "due_ms: lies before 1974 or after the year 30000, so its unit is probably wrong"
