@@ -599,8 +599,7 @@ func (x *ReleaseRequest) GetNumber() *RequestNumber {
 type ReleaseResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// The grant had been force-released, or was a set that had lost a lock. The release freed what it
-	// still blocked.
+	// The grant of a set had been lost; the release freed its remaining locks.
 	Lost          bool `protobuf:"varint,2,opt,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
