@@ -1,5 +1,6 @@
 package conclave;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
@@ -158,9 +159,8 @@ public sealed class Grant implements AutoCloseable permits Leadership {
     return name + " is no longer held: " + session.explain(loss);
   }
 
-  /** Returns whether it had been lost, although the cluster has accepted the release. */
-  boolean sendRelease(Request request, Map<String, Object> body) throws InterruptedException {
-    return request.send(releaseMethod, () -> body, Transport.Kind.RELEASE).path("lost").asBoolean();
+  JsonNode sendRelease(Request request, Map<String, Object> body) throws InterruptedException {
+    return request.send(releaseMethod, () -> body, Transport.Kind.RELEASE);
   }
 
   /** If this thread cannot finish the release, the background repeats the same request. */
@@ -180,7 +180,8 @@ public sealed class Grant implements AutoCloseable permits Leadership {
   private void release(Request request) throws InterruptedException {
     boolean wasSent = request.id() != 0;
     try {
-      if (sendRelease(request, identity)) {
+      JsonNode response = sendRelease(request, identity);
+      if (response.path("lost").asBoolean()) {
         lost.complete(new Loss(isSet ? Loss.Reason.KEY_DELETED : Loss.Reason.FORCED));
       }
     } catch (UnavailableException overdue) {

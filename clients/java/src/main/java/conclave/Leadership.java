@@ -2,6 +2,7 @@ package conclave;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -51,27 +52,8 @@ public sealed class Leadership extends Grant permits Slot {
   }
 
   @Override
-  boolean sendRelease(Request request, Map<String, Object> body) throws InterruptedException {
-    // The cluster also accepts the resignation of a leader that was forced out, and does not say
-    // so.
-    boolean wasOver = request.id() == 0 && isOver();
-    return super.sendRelease(request, Wire.with(body, "failed", hasFailed)) || wasOver;
-  }
-
-  /** Asks the cluster, since the event of a loss may still be on its way. */
-  boolean isOver() throws InterruptedException {
-    try {
-      var body = Wire.object("name", name(), "token", token());
-      return !session
-          .repeat("lock/check", () -> body, Transport.Kind.RELEASE)
-          .path("held")
-          .asBoolean();
-    } catch (ConclaveException e) {
-      if (!e.is("PERMISSION_DENIED")) {
-        throw e;
-      }
-      return false;
-    }
+  JsonNode sendRelease(Request request, Map<String, Object> body) throws InterruptedException {
+    return super.sendRelease(request, Wire.with(body, "failed", hasFailed));
   }
 
   void askToStepDown() {

@@ -13,10 +13,4 @@ public final class Slot extends Leadership {
   public int index() {
     return index;
   }
-
-  /** Thousands may resign at once, and their loop only logs a loss. */
-  @Override
-  boolean isOver() {
-    return false;
-  }
 }
