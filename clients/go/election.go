@@ -154,7 +154,7 @@ func (l *Leadership) explainLoss(served error) error {
 }
 
 // verify detects a loss that a guard has revealed before its event arrived. The resignation would not, since it
-// succeeds for a leader that was forced out.
+// succeeds for a leader that has missed the deadline of a transfer.
 func (l *Leadership) verify(ctx context.Context) {
 	conn := caller{client: l.session.client, life: l.life, isRead: true}
 	if response, err := pb.NewLockClient(conn).Check(ctx, &pb.CheckRequest{Name: l.name, Token: l.token}); err == nil && !response.Held {
