@@ -103,6 +103,9 @@ pub enum Reply {
     Released,
     /// The grant of a set had been lost, and its remaining locks were released.
     ReleasedAfterLoss,
+    /// A holder that an operator had forced out has stopped, and its place is free. It had lost its
+    /// grant before, so its client gets this rejection.
+    Stopped(Box<Rejection>),
     /// The grant is now shared.
     Downgraded,
     /// The request was withdrawn.

@@ -41,7 +41,7 @@ use super::{
         Note, acquire_id_of, done, found, handle_retry, has_others, is_holder, live, not_holder,
         put_companion, remove_if_restored, waiting_on,
     },
-    stopping::remove_if_forced_out,
+    stopping::{remove_if_forced_out, was_forced_by_operator},
     value,
 };
 use crate::{
@@ -236,6 +236,9 @@ pub(crate) fn resign(
                 .is_some_and(|it| remove_if_forced_out(contenders, context, &it))
             {
                 return Err(rejection);
+            }
+            if was_forced_by_operator(context, token) {
+                return Ok(done(Reply::Stopped(rejection.into()), Note::Released));
             }
         }
     }

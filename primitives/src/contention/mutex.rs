@@ -244,7 +244,7 @@ pub(crate) fn release(
     };
     leave(contenders, context, &grant, acquire_id);
     let reply = if stopping::is_awaited(context, &grant) {
-        Reply::ReleasedAfterLoss
+        Reply::Stopped(not_holder(context, &lock, token).into())
     } else {
         Reply::Released
     };

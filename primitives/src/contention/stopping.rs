@@ -9,14 +9,14 @@
 //! - The token is stale at once.
 //! - The delay lasts for [`limits::stopping_ms`], or for the holder's own lock-delay if that is longer.
 //! - It ends early when the holder releases or resigns. Unless it has its own lock-delay, it also ends
-//!   when the holder asks for the lock again, or closes its session.
+//!   when the holder asks for the lock again, or closes its session, and the release is reported as failed.
 //! - An etcd client is not told, and so does not stop. It would also take its remaining key for a grant.
 //!   Its key is therefore deleted at once.
 
 use bytes::Bytes;
 use conclave_core::{
     apply_version::{STOPPING_HOLDERS_SINCE, SUCCESSION_SINCE},
-    ids::SessionId,
+    ids::{Revision, SessionId},
     keyspace::Record,
     limits,
     machine::Context,
@@ -26,7 +26,8 @@ use conclave_core::{
 use prost::Message as _;
 
 use super::{
-    Contenders, contenders::candidates::is_movable, rules::remove_key, ticket::Ticket, value,
+    Contenders, contenders::candidates::is_movable, rules::remove_key, succession::DEADLINE_PASSED,
+    ticket::Ticket, value,
 };
 use crate::name::contender_key;
 
@@ -76,6 +77,12 @@ pub(super) fn confirm(contenders: &Contenders, context: &mut Context<'_>, key: &
 /// Whether the holder with this key was forced out, and is being waited for.
 pub(super) fn is_awaited(context: &Context<'_>, record: &Record) -> bool {
     record.lease.is_none() && waits_for_holders(context) && value::is_awaited_holder(record)
+}
+
+/// Whether an operator ended this term, rather than the deadline of a transfer.
+pub(super) fn was_forced_by_operator(context: &Context<'_>, token: Revision) -> bool {
+    let forced = context.forced_release(token);
+    waits_for_holders(context) && forced.is_some_and(|it| it.reason != DEADLINE_PASSED)
 }
 
 /// Closing a session confirms that all of its former holders have stopped.

@@ -20,9 +20,13 @@ use crate::{
 pub(super) fn keep(response: Result<&Reply, &Rejection>) -> Kept {
     match response {
         Ok(reply) => keep_reply(reply),
-        Err(rejection) => Kept::Refused(Refusal {
-            refusal: Some(kind_of(rejection)),
-        }),
+        Err(rejection) => Kept::Refused(refusal(rejection)),
+    }
+}
+
+fn refusal(rejection: &Rejection) -> Refusal {
+    Refusal {
+        refusal: Some(kind_of(rejection)),
     }
 }
 
@@ -34,6 +38,7 @@ fn keep_reply(reply: &Reply) -> Kept {
         }),
         Reply::Released => Kept::Released(true),
         Reply::ReleasedAfterLoss => Kept::Released(false),
+        Reply::Stopped(rejection) => Kept::Stopped(refusal(rejection)),
         Reply::Downgraded => Kept::Downgraded(true),
         Reply::Cancelled => Kept::Cancelled(true),
         Reply::Proclaimed => Kept::Proclaimed(true),
@@ -82,6 +87,7 @@ pub(super) fn recall(kept: Kept) -> Option<Result<Reply, Rejection>> {
         Kept::Granted(Granted { key, token }) => Reply::Granted { key, token },
         Kept::Released(true) => Reply::Released,
         Kept::Released(false) => Reply::ReleasedAfterLoss,
+        Kept::Stopped(stored) => Reply::Stopped(rejection_of(stored.refusal?)?.into()),
         Kept::Downgraded(_) => Reply::Downgraded,
         Kept::Cancelled(_) => Reply::Cancelled,
         Kept::Proclaimed(_) => Reply::Proclaimed,
@@ -176,6 +182,7 @@ mod tests {
             Ok(Reply::Granted { key, token: 3 }),
             Ok(Reply::Released),
             Ok(Reply::ReleasedAfterLoss),
+            Ok(Reply::Stopped(Rejection::NotHolder { forced: None }.into())),
             Ok(Reply::Downgraded),
             Ok(Reply::Cancelled),
             Ok(Reply::Proclaimed),

@@ -731,6 +731,7 @@ impl Script {
             }
             Ok(Reply::Released) => "released".to_owned(),
             Ok(Reply::ReleasedAfterLoss) => "released the rest".to_owned(),
+            Ok(Reply::Stopped(rejection)) => format!("stopped: {}", describe_rejection(*rejection)),
             Ok(Reply::Downgraded) => "downgraded".to_owned(),
             Ok(Reply::Proclaimed) => "proclaimed".to_owned(),
             Ok(Reply::Resigned) => "resigned".to_owned(),

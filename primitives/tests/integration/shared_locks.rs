@@ -577,6 +577,7 @@ fn response(outcome: Outcome<AnswerBody<Coordinator>>) -> Response {
         Outcome::Waiting(place) => Ok(Accepted::Waits(place)),
         Outcome::Done(AnswerBody::Machine(result)) => match lock_result(result) {
             Ok(Reply::ForceReleased(it)) => Ok(Accepted::Forced(it.key, it.token)),
+            Ok(Reply::Stopped(_)) => Ok(Accepted::Reply(Reply::Stopped(NOT_HOLDER.into()))),
             Err(Rejection::NotHolder { .. }) => Err(NOT_HOLDER),
             other => other.map(Accepted::Reply),
         },

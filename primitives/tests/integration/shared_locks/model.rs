@@ -388,7 +388,7 @@ impl Model {
         let key = key.ok_or(NOT_HOLDER)?;
         self.leave(&key, hold);
         Ok(Accepted::Reply(if key.is_awaited() {
-            Reply::ReleasedAfterLoss
+            Reply::Stopped(NOT_HOLDER.into())
         } else {
             Reply::Released
         }))

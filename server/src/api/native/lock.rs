@@ -369,6 +369,9 @@ pub(crate) fn of_contention(
     (header, reply): (Header, coordinator::Reply),
 ) -> Result<(Header, Reply), ApiError> {
     match reply {
+        coordinator::Reply::Contention(Reply::Stopped(rejection)) => Err(ApiError::Rejected(
+            coordinator::Rejection::Contention(*rejection),
+        )),
         coordinator::Reply::Contention(reply) => Ok((header, reply)),
         _ => Err(REQUEST_ID_REUSED.into()),
     }
