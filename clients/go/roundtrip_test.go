@@ -62,7 +62,7 @@ func TestArgumentsThatWouldNotArriveAreRejected(t *testing.T) {
 	isDamaged(t, map[string]big.Int{"a": *big.NewInt(1)}, "of big.Int has a value")
 	isDamaged(t, payment{time.Now(), 1999}, "the field Cents of")
 	isDamaged(t, price{1999}, "does not decode from its own JSON")
-	isDamaged(t, amount{big.NewInt(3)}, "did not return")
+	isDamaged(t, amount{big.NewInt(3)}, "panicked")
 	isDamaged(t, cycle, "nested too deeply")
 	isDamaged[fmt.Stringer](t, time.Nanosecond, "do not decode into their own type")
 	for _, untyped := range []any{errors.New("lost"), letter{}, time.Now(), []byte{1}, map[int]int{7: 100}, []any{&letter{}}} {

@@ -116,19 +116,20 @@ func (t Task[Args, Result]) encode(args *Args) ([]byte, error) {
 	return encodeTask(t.name, encoded)
 }
 
-// checkStrictly runs a check unless the task is lenient. The check calls the application's methods, which may crash.
-func (t Task[Args, Result]) checkStrictly(check func() error) error {
+// checkStrictly runs a check unless the task is lenient. The check calls the application's methods, which may panic.
+func (t Task[Args, Result]) checkStrictly(check func() error) (damage error) {
 	if t.isLenient {
 		return nil
 	}
-	damage, crashed := contain(check)
-	if crashed != nil {
-		damage = errors.New("a marshaler or an unmarshaler did not return" + crashed.place)
-	}
-	if damage != nil {
-		return fmt.Errorf("%w (to send it nevertheless, declare the task with NewTask(…).Lenient())", damage)
-	}
-	return nil
+	defer func() {
+		if panicked := recover(); panicked != nil {
+			damage = fmt.Errorf("a marshaler or an unmarshaler panicked: %v", panicked)
+		}
+		if damage != nil {
+			damage = fmt.Errorf("%w (to send it nevertheless, declare the task with NewTask(…).Lenient())", damage)
+		}
+	}()
+	return check()
 }
 
 // Enqueue puts the job that [Task.Job] returns, with the guarantees of [Queue.Put], and returns its

@@ -41,6 +41,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"conclave.example/conclave"
 	"conclave.example/conclave/conclavepb"
