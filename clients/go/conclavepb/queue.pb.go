@@ -1137,9 +1137,10 @@ func (x *JobClaim) GetToken() uint64 {
 }
 
 type FinishJobsRequest struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	SessionId int64                  `protobuf:"varint,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
-	Number    *RequestNumber         `protobuf:"bytes,2,opt,name=number,proto3" json:"number,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only the session of a cancelled or timed-out claim can confirm that its worker has stopped.
+	SessionId int64          `protobuf:"varint,1,opt,name=session_id,json=sessionId,proto3" json:"session_id,omitempty"`
+	Number    *RequestNumber `protobuf:"bytes,2,opt,name=number,proto3" json:"number,omitempty"`
 	// Completed jobs, which are removed.
 	Acks []*JobClaim `protobuf:"bytes,3,rep,name=acks,proto3" json:"acks,omitempty"`
 	// Failed jobs, which are retried later or become dead.
