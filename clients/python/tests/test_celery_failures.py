@@ -191,14 +191,29 @@ def test_a_crash_in_the_prefork_pool_spares_other_tasks(cluster: Cluster, tmp_pa
         assert [it.get(WAIT) for it in results] == ["go", 0, 1, 2]
 
 
+@pytest.mark.parametrize("report", ["ack", "reject"])
+def test_the_report_of_a_cancelled_task_frees_its_place(
+    cluster: Cluster, tmp_path: Path, report: str
+) -> None:
+    with Project(cluster.endpoints, tmp_path) as project, project.app.connection() as connection:
+        project.queue.configure(concurrency=1)
+        for label in "ab":
+            project.task("note", label).delay()
+        message = connection.default_channel.basic_get(project.name)
+        project.queue.cancel_matching(headers={"id": message.headers["id"]})
+        assert project.queue.stats().stopping == 1
+        getattr(message, report)()
+        # Less than the 30 s after which the cluster frees it anyway.
+        assert project.queue.take(wait=20)
+
+
 def test_a_worker_prefetches_no_second_suspect(cluster: Cluster, tmp_path: Path) -> None:
     with Project(cluster.endpoints, tmp_path, task_acks_late=True) as project:
         project.queue.configure(attempts=2)
         for label in "ab":
             project.task("block", label).delay()
-        for _ in range(2):
-            with cluster.connect() as lost:
-                assert len(lost.queue(project.name).take(2)) == 2
+        with cluster.connect() as lost:
+            assert len(lost.queue(project.name).take(2)) == 2
         until(lambda: project.queue.stats().ready == 2)
         project.worker("prefork")
         until(project.runs)

@@ -81,7 +81,7 @@ def test_any_other_number_looks_like_a_job_that_is_gone(client: Client, name: st
         assert failed.value.reason == "NOT_FOUND"
     with pytest.raises(TypeError):
         queue.job("7")  # type: ignore[arg-type]
-    assert queue.result(done) == b"secret" and queue.cancel(waiting)
+    assert billing.result(done) == b"secret" and billing.cancel(waiting)
 
 
 def test_a_job_that_the_user_may_not_read_is_gone() -> None:

@@ -36,6 +36,7 @@ WRITES: dict[str, Callable[[Client, str], object]] = {
     "slots": lambda client, name: client.slots(name, 1).serve(print),
     "force": lambda client, name: client.force_release(name, "stale"),
     "hold": lambda client, name: client.safe_point(name).hold("h", at=2**62, ttl=60),
+    "end hold": lambda client, name: client.safe_point(name).release("h"),
     "advance": lambda client, name: client.safe_point(name).advance(keep=0),
     "register": lambda client, name: client.service(name).register("10.0.0.7:80"),
 }
@@ -167,6 +168,36 @@ def test_the_handlers_of_a_worker_are_inside_its_block(
     with pytest.raises(LockLost, match="despite_loss"), client.lock(name) as grant:
         client.queue(name).work(handle)
     assert client.counter(name).get() == 0
+
+
+def test_a_worker_gives_back_what_it_gets_after_the_loss(
+    client: Client, other: Client, name: str
+) -> None:
+    def lose_and_put() -> None:
+        other.force_release(name, "test")
+        grant.wait_lost(WAIT)
+        other.queue(name).put("", attempts=1)
+
+    with pytest.raises(LockLost, match="despite_loss"), client.lock(name) as grant:
+        threading.Timer(0.5, lose_and_put).start()
+        client.queue(name).work(lambda _: client.counter(name).add())
+    assert other.queue(name).take(wait=WAIT)
+
+
+def test_the_handlers_of_a_worker_share_its_excuse(
+    client: Client, other: Client, name: str
+) -> None:
+    def handle(_: object) -> None:
+        stop.set()
+        client.counter(name).add()
+
+    stop = threading.Event()
+    client.queue(name).put("")
+    with suppress(LockLost), client.lock(name + "lock") as grant, despite_loss():
+        other.force_release(grant.name, "test")
+        grant.wait_lost(WAIT)
+        client.queue(name).work(handle, stop=stop)
+    assert client.counter(name).get() == 1
 
 
 @pytest.mark.parametrize("of_grant", [False, True])

@@ -18,7 +18,7 @@ def test_a_put_tells_whether_it_was_a_duplicate(client: Client, name: str) -> No
 
 def test_of_jobs_with_one_key_only_the_later_are_duplicates(client: Client, name: str) -> None:
     client.queue(name).put("x", key="old")
-    keys = ["new", "old", "new", "", "old", "new", ""]
+    keys = ["new", "old", "new", None, "old", "new", None]
     numbers = client.submit_jobs(NewJob(name, "x", key=key) for key in keys)
     assert [it.duplicate for it in numbers] == [False, True, True, False, True, True, False]
 

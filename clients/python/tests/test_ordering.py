@@ -58,7 +58,7 @@ def test_a_waiter_may_run_although_its_batch_failed(client: Client, name: str) -
     queue, empty = client.queue(name), name + "empty"
     client.put_jobs([NewJob(name, "part", batch=name)] * 6)
     strict = queue.put("strict", after=name)
-    lenient = queue.put("lenient", after=[name, empty], even_if_failed=True)
+    lenient = queue.put("lenient", after=[name, empty], allow_empty=True, even_if_failed=True)
     parts = queue.take(8)
     assert [job.awaited for job in parts] == [{}] * 6
     for job in parts[:3]:
@@ -69,6 +69,8 @@ def test_a_waiter_may_run_although_its_batch_failed(client: Client, name: str) -
     (job,) = queue.take(2, wait=WAIT)
     assert (job.number, job.awaited) == (lenient, {name: BatchOutcome(done=3, dead=2, cancelled=1)})
     queue.cancel_matching(batch=name)
+    # A job was cancelled before it had run.
+    assert queue.redrive_matching(dead_only=True).changed == [strict]
     (job,) = queue.take(wait=WAIT)
     assert (job.number, job.awaited) == (strict, {name: BatchOutcome(done=3, dead=0, cancelled=3)})
 
@@ -129,17 +131,18 @@ def test_a_schedule_replaces_and_limits_attempts(client: Client, name: str) -> N
 
 def test_only_small_independent_jobs_share_a_request(client: Client, name: str) -> None:
     put, before = client.queue(name)._inner.put, requests(client)
-    alone = [put("x", batch=name), put("x", after=name), put("x", key="k", replace=True)]
+    alone = [put("x", batch=name), put("x", after=name, allow_empty=True)]
+    alone += [put("x", key="k", replace=True)]
     alone += [put("x", key="other"), put("x", group="g")]
     alone += [put(bytes(8001)), put("x", headers={"text": "\N{SNOWMAN}" * 3000})]
-    numbers = together(client, [*alone, put("x", attempts=1), put("x", key="", group="")])
+    numbers = together(client, [*alone, put("x", attempts=1), put("x", key=None, group=None)])
     assert {type(number) for number in numbers} == {int}
     assert requests(client) == before + len(alone) + 1
 
 
-def test_empty_options_are_no_options(client: Client, name: str) -> None:
+def test_default_options_are_no_options(client: Client, name: str) -> None:
     queue = client.queue(name)
-    queue.put("x", batch="", after=[], even_if_failed=False, replace=False, attempts=0)
+    queue.put("x", batch=None, after=[], even_if_failed=False, replace=False, attempts=0)
     assert [job.batch for job in queue.take(wait=0)] == [""]
 
 

@@ -35,7 +35,7 @@ REJECTED: list[tuple[dict[str, Any], str]] = [
     ({"attempts": -1}, "attempts must be an integer from 0"),
     ({"replace": True}, "replace needs a key"),
     ({"replace": "yes", "key": "k"}, "replace must be True or False"),
-    ({"delay": 1, "due": datetime(2100, 1, 1)}, "delay and due exclude each other"),
+    ({"delay": 1, "due": datetime(2100, 1, 1, tzinfo=UTC)}, "delay and due exclude each other"),
     ({"delay": 80 * CENTURY}, "before the year 10000"),
     ({"keep_key": CENTURY + 1, "key": "k"}, "keep_key must be at most 100 years"),
     ({"keep_result": CENTURY + 1}, "keep_result must be at most 100 years"),

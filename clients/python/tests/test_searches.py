@@ -48,10 +48,10 @@ def test_each_condition_selects_its_jobs(client: Client, name: str) -> None:
             finished_at=info.finished_at,
         )
     )
-    assert found(queue, body="jürgen") == found(queue, error="no such") == [dead]
+    assert found(queue, body_contains="jürgen") == found(queue, error_contains="no such") == [dead]
     assert found(queue, headers={"run": "7"}) == found(queue, batch=name) == [dead]
     assert found(queue, group="g") == [dead, grouped]
-    assert found(queue, group="g", body=b"x") == [grouped]
+    assert found(queue, group="g", body_contains=b"x") == [grouped]
     assert found(queue, key="k") == [keyed]
     assert found(queue) == found(queue, dead_only=False) == [dead, grouped, keyed]
 
@@ -60,7 +60,7 @@ def test_a_search_continues_after_steps_without_a_match(client: Client, name: st
     queue = client.queue(name)
     others = put_many(client, NewJob(name, "other"), 2100)
     last = queue.put("last")
-    assert found(queue, body="last") == [last]
+    assert found(queue, body_contains="last") == [last]
     assert found(queue, limit=2) == others[:2]
     assert found(queue, limit=1001) == others[:1001]
     with pytest.raises(InvalidArgument):
@@ -71,7 +71,9 @@ def test_an_empty_condition_selects_nothing(client: Client, name: str) -> None:
     queue = client.queue(name)
     queue.put("x")
     queue.take()[0].fail("broken", dead=True)
-    empty: list[Any] = [{it: ""} for it in ("body", "error", "group", "batch", "key")]
+    empty: list[Any] = [
+        {it: ""} for it in ("body_contains", "error_contains", "group", "batch", "key")
+    ]
     empty += [{}, {"dead_only": False}, {"headers": {}}, {"group": None, "dead_only": True}]
     misspelt: Any = {"grop": "g", "dead_only": True}
     for change in (queue.cancel_matching, queue.redrive_matching):

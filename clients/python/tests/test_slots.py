@@ -9,7 +9,7 @@ from pathlib import Path
 from queue import SimpleQueue
 
 import pytest
-from harness import WAIT, Proxy, contenders, line, python, rejection, run, serving, until
+from harness import WAIT, Proxy, contenders, line, post, python, rejection, run, serving, until
 
 import conclave
 from conclave import Client, Slot, Slots, aio
@@ -153,7 +153,9 @@ def test_a_member_catches_up_on_missed_events(cluster: Cluster, other: Client, n
         proxy.reject.add(b"/v1/session/watch")
         proxy.lose.add(b"/v1/session/watch")
         for index in (2, 1, 0):
-            other.force_release(f"{name}/{index}", "test")
+            # The member is not told, so it would not confirm that it has stopped.
+            body = {"name": f"{name}/{index}", "reason": "test", "skip_delay": True}
+            post(cluster.endpoints[0], "/v1/lock/force_release", **body)
             until(lambda: shares(shards) == [4])
         proxy.reject.clear()
         until(is_in_step)

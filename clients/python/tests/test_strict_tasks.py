@@ -9,6 +9,7 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, TypedDict
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
@@ -176,3 +177,10 @@ def test_a_result_that_would_change_is_dropped(cluster: Cluster, name: str) -> N
         dropped.get(0)
     assert changed.get(0) == {"7": 100}
     app.close()
+
+
+@pytest.mark.parametrize("fold", [0, 1])
+def test_a_time_in_the_hour_that_its_zone_repeats_is_accepted(fold: int) -> None:
+    time = datetime(2030, 10, 27, 2, 30, fold=fold, tzinfo=ZoneInfo("Europe/Berlin"))
+    echoing(datetime).job(time)
+    echoing(list[datetime]).job([time])

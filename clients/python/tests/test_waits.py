@@ -128,7 +128,7 @@ def test_a_wait_that_gets_no_turn_to_try_keeps_its_deadline(cluster: Cluster, na
             number = await queue.put("x", keep_result=60)
             proxy.reject.add(b"/v1/queue/wait")
             others = [asyncio.create_task(queue.result(number)) for _ in range(100)]
-            await asyncio.sleep(0)
+            await asyncio.to_thread(until, lambda: client._engine.waits._tries.locked())
             with pytest.raises(conclave.WaitTimeout):
                 await asyncio.wait_for(queue.result(number, wait=0.1), WAIT)
             for other in others:

@@ -140,7 +140,7 @@ class Held(Resource):
         # A lost grant is released too: its successor waits for that, as may the rest of a set.
         try:
             if (await self._send_release(self._release_body())).get("lost"):
-                loss = loss or await self._session.loss_of(self.token)
+                loss = loss or Loss("key_deleted")
         except (LockLost, PermissionDenied) as error:
             # A session needs no permission to release what it holds.
             forced = error.metadata.get("forced")

@@ -18,6 +18,7 @@ from . import _spans
 from ._blocks import entered
 from ._error_text import explain
 from ._jobs import GivenBack, Job, Snooze
+from ._lost_blocks import unexcused_blocks
 from ._stopped_waits import Handling, Stopped
 from ._task_format import UnknownName, unknown_delay
 from ._tasks import log
@@ -80,7 +81,7 @@ class ThreadHandlers:
 
     def __init__(self, handler: Callable[[Job], object]) -> None:
         self._handler, self._threads = handler, Threads("conclave-worker")
-        self._outcomes, self._blocks = _Outcomes(), entered.get()
+        self._outcomes, self._blocks = _Outcomes(), unexcused_blocks()
 
     def start(self, job: Job, report: Report) -> None:
         def run() -> Callback:

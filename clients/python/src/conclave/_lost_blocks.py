@@ -25,6 +25,11 @@ def check_writable(client: Settings) -> None:
             held._check_writable(client)
 
 
+def unexcused_blocks() -> tuple[Block[Any], ...]:
+    """The blocks that bind this context, to pass on to a thread."""
+    return tuple(it for it in entered.get() if it not in _excused.get())
+
+
 @contextmanager
 def despite_loss() -> Iterator[None]:
     """Lets this scope write although an enclosing lock, leadership or slot is lost.

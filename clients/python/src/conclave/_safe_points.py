@@ -56,6 +56,7 @@ class SafePoint(Remote):
         await self._execute("hold", {"id": id, "at": at, "ttl_ms": millis(ttl, "hold: ttl")})
 
     @brief
+    @writing
     async def release(self, id: str) -> bool:
         """Ends a hold, and returns whether it existed."""
         return bool((await self._execute("release", {"id": id}))["released"])

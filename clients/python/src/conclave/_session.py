@@ -162,15 +162,6 @@ class Session:
             holding.lose(loss)
         return holding
 
-    async def loss_of(self, token: int) -> Loss:
-        """Why a grant was lost, if its release has overtaken the event. A renewal tells that."""
-        with suppress(Error):
-            renewal = await self.retry(RENEW, lambda: {"session_id": self.id})
-            for lost in renewal.get("attached", {}).get("forced", ()):
-                if int(lost["grant"]["token"]) == token:
-                    return loss_of(lost)
-        return Loss("key_deleted")
-
     async def execute(self, path: str, body: Json, request: Request | None = None) -> Json:
         """Executes a request exactly once, retrying until the session ends."""
         request = request or Request()

@@ -43,9 +43,14 @@ async def take_jobs(
         response = await engine.takes.run(call, wait, line=f"queues {sorted(queues)}")
     except WaitTimeout:
         return []
-    if "progress" not in response["jobs"][0]:
+    try:
+        if "progress" not in response["jobs"][0]:
+            raise TooOld.because("their upgrade is not finished")
+        # After a loss during the wait, handlers could write nothing, and would use up attempts.
+        check_writable(engine.settings)
+    except Error:
         await asyncio.shield(engine.cleanups.spawn(_release(session, response)))
-        raise TooOld.because("their upgrade is not finished")
+        raise
     return [Job(engine, session, taken) for taken in response["jobs"]]
 
 

@@ -9,6 +9,7 @@ import dataclasses
 import math
 from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import suppress
+from datetime import datetime
 from typing import Any
 
 from msgspec import inspect as types
@@ -40,6 +41,9 @@ def damage(sent: object, received: object, kind: types.Type, encode: Encode) -> 
 def _is_same(sent: object, received: object) -> bool:
     # The comparison may be the program's own, and fail for another type.
     with suppress(Exception):
+        if isinstance(sent, datetime) and isinstance(received, datetime):
+            # In the hour that a zone repeats or skips, `==` is false for a time of any other zone.
+            return not sent - received
         return bool(sent == received)
     return False
 
