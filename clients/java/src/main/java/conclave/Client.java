@@ -81,10 +81,11 @@ public final class Client implements AutoCloseable {
 
   /**
    * Lets the calls write although a lock, leadership or slot of this thread is lost, such as to
-   * record that failure. See {@link Grant}.
+   * record that failure; see {@link Grant}. In a handler that was told to stop, they may also wait.
+   * An earlier interrupt is set aside until they end, but a new one applies.
    */
   public static <T> T despiteLoss(Calls<T> calls) throws InterruptedException {
-    return Blocks.despiteLoss(calls);
+    return Handling.despiteStop(() -> Blocks.despiteLoss(calls));
   }
 
   /** Waits for an exclusive lock, in FIFO order. Not reentrant. An interrupt cancels the wait. */

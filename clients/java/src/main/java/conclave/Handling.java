@@ -5,7 +5,8 @@ package conclave;
  *
  * <p>An interrupt ends only the wait that is under way. A handler may catch it and wait again, or
  * wait in {@link LockView#lock}, which ignores interrupts. It would then get its lock long after
- * its job was cancelled. So no wait begins on the thread of a handler that was told to stop.
+ * its job was cancelled. So no wait begins on the thread of a handler that was told to stop, except
+ * in {@link Client#despiteLoss}.
  */
 final class Handling {
   private static final ThreadLocal<Job> CURRENT = new ThreadLocal<>();
@@ -18,6 +19,21 @@ final class Handling {
       handler.handle(job);
     } finally {
       CURRENT.remove();
+    }
+  }
+
+  /** Sets the stop aside, and with it the interrupt that may have announced it or a loss. */
+  static <T> T despiteStop(Client.Calls<T> calls) throws InterruptedException {
+    Job job = CURRENT.get();
+    boolean wasInterrupted = Thread.interrupted();
+    CURRENT.remove();
+    try {
+      return calls.run();
+    } finally {
+      CURRENT.set(job);
+      if (wasInterrupted) {
+        Thread.currentThread().interrupt();
+      }
     }
   }
 

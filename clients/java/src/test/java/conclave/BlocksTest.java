@@ -112,6 +112,13 @@ class BlocksTest {
   }
 
   @Test
+  void theWayOutOutlastsTheInterruptOfALoss(Client client) throws Exception {
+    Thread.currentThread().interrupt();
+    Client.despiteLoss(() -> client.queue("interrupted").put(""));
+    assertTrue(Thread.interrupted());
+  }
+
+  @Test
   void aServiceAndASlotsWorkAreBlocks(Client client, Client other) throws Exception {
     var ofLeader = new CompletableFuture<Throwable>();
     var leading = run(() -> client.election("led").lead("", it -> write(client, it, ofLeader)));

@@ -193,6 +193,32 @@ class SafeCallsTest {
     contenders(other, "held", 1);
   }
 
+  @Test
+  void aStoppedHandlersCleanUpMayWait(Client client, Client other) throws Exception {
+    JobQueue queue = client.queue("cleaning");
+    long number = queue.put("");
+    var started = new Semaphore(0);
+    var staysStopped = new CompletableFuture<Boolean>();
+    Grant held = other.lock("cleaned");
+    Worker.Handler handler =
+        job -> {
+          started.release();
+          assertThrows(InterruptedException.class, () -> Thread.sleep(LONG.toMillis()));
+          Thread.currentThread().interrupt();
+          Client.despiteLoss(() -> client.lock("cleaned")).close();
+          boolean isInterrupted = Thread.interrupted();
+          assertThrows(InterruptedException.class, () -> client.lock("cleaned"));
+          staysStopped.complete(isInterrupted);
+        };
+    var draining = call(() -> Testing.drain(queue, handler));
+    started.acquire();
+    queue.cancel(number);
+    contenders(other, "cleaned", 2);
+    held.close();
+    draining.get();
+    assertTrue(staysStopped.getNow(false));
+  }
+
   private static long stopping(JobQueue queue) throws InterruptedException {
     return queue.info().path("stopping").asLong();
   }
