@@ -7,6 +7,7 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import com.fasterxml.jackson.databind.SerializerProvider;
 import com.fasterxml.jackson.databind.introspect.AnnotatedClass;
 import com.fasterxml.jackson.databind.introspect.AnnotatedMethod;
+import com.fasterxml.jackson.databind.node.NumericNode;
 import com.fasterxml.jackson.databind.ser.std.BeanSerializerBase;
 import java.lang.reflect.Array;
 import java.lang.reflect.Field;
@@ -67,7 +68,7 @@ final class Sameness {
     }
     List<?> parts = partsOf(sent);
     if (parts != null) {
-      return compareAll(path, parts, isEqual ? partsInOrderOf(sent, copy) : partsOf(copy));
+      return compareAll(path, parts, partsInOrderOf(sent, copy));
     }
     List<Field> fields = travellingFields.computeIfAbsent(sent.getClass(), this::fieldsOf);
     if (!fields.stream().allMatch(Field::trySetAccessible)) {
@@ -116,8 +117,8 @@ final class Sameness {
 
   private static boolean isSameNumber(Object sent, Object copy) {
     try {
-      return sent instanceof Number
-          && copy instanceof Number
+      return (sent instanceof Number && copy instanceof Number
+              || sent instanceof NumericNode && copy instanceof NumericNode)
           && new BigDecimal(sent.toString()).compareTo(new BigDecimal(copy.toString())) == 0;
     } catch (NumberFormatException notFinite) {
       return false;
@@ -146,11 +147,13 @@ final class Sameness {
     return null;
   }
 
-  /** For an equal copy. A hash table may have got another order. */
+  /** The parts of the copy. A hash table with equal keys may have got another order. */
   private static List<?> partsInOrderOf(Object sent, Object copy) {
-    if (sent instanceof Set<?> elements) {
+    if (sent instanceof Set<?> elements && elements.equals(copy)) {
       return elements.stream().map(twinsIn((Set<?>) copy)::get).toList();
-    } else if (sent instanceof Map<?, ?> entries && copy instanceof Map<?, ?> copied) {
+    } else if (sent instanceof Map<?, ?> entries
+        && copy instanceof Map<?, ?> copied
+        && entries.keySet().equals(copied.keySet())) {
       Map<Object, Object> keys = twinsIn(copied.keySet());
       return entries.keySet().stream()
           .flatMap(it -> Stream.of(keys.get(it), copied.get(it)))

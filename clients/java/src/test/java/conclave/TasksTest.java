@@ -11,6 +11,8 @@ import com.fasterxml.jackson.annotation.JsonIgnore;
 import com.fasterxml.jackson.annotation.JsonInclude;
 import com.fasterxml.jackson.annotation.JsonProperty;
 import com.fasterxml.jackson.databind.JsonNode;
+import com.fasterxml.jackson.databind.ObjectMapper;
+import com.fasterxml.jackson.databind.node.ObjectNode;
 import conclave.junit.ConclaveExtension;
 import conclave.junit.TestCluster;
 import java.math.BigDecimal;
@@ -310,8 +312,28 @@ class TasksTest {
     assertEquals(Map.of("city", "Rome"), answer(client, task.lenient(), address));
   }
 
-  private static Object answer(Client client, Task<Nothing, Object> task, Object result)
-      throws Exception {
+  @Test
+  void aTreeWithNumbersIsAResult(Client client) throws Exception {
+    var task = new Task<>("tree", "trees", Nothing.class, JsonNode.class);
+    ObjectNode tree = new ObjectMapper().createObjectNode().put("id", 5L).put("share", 0.1);
+    assertEquals(tree.toString(), answer(client, task, tree).toString());
+    assertThrows(JobFailedException.class, () -> answer(client, task, tree.put("x", Double.NaN)));
+  }
+
+  record Files(HashMap<String, byte[]> byName) {}
+
+  @Test
+  void aHashMapMayArriveInAnotherOrder(Client client) throws Exception {
+    var files = new Files(new HashMap<>(1024));
+    for (String name : List.of("alpha", "beta", "gamma", "delta")) {
+      files.byName.put(name, name.getBytes(UTF_8));
+    }
+    new Task<>("store", "tables", Files.class, Void.class).job(files);
+    var task = new Task<>("load", "tables", Nothing.class, Files.class);
+    assertEquals(files.byName.keySet(), answer(client, task, files).byName.keySet());
+  }
+
+  private static <R> R answer(Client client, Task<Nothing, R> task, R result) throws Exception {
     long number = task.enqueue(client, new Nothing());
     Worker.Handler router = Task.router(task.handle((nothing, job) -> result));
     assertEquals(1, Testing.drain(client.queue(task.queue()), router).completed());
