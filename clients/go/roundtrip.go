@@ -28,7 +28,7 @@ type inspection struct {
 
 // findDamage fails if a part of the value that pointer refers to would not arrive as it is. name stands for the whole.
 func findDamage(pointer any, name string) error {
-	return inspection{name: name}.visit(reflect.ValueOf(pointer))
+	return inspection{name: name}.visit(reflect.ValueOf(pointer).Elem())
 }
 
 func (in inspection) visit(value reflect.Value) error {
@@ -38,6 +38,8 @@ func (in inspection) visit(value reflect.Value) error {
 		return nil
 	}
 	switch kind := value.Kind(); {
+	case kind == reflect.Pointer && isNilReference(value.Elem()):
+		return fmt.Errorf("%s has a pointer to nil, which would itself arrive as nil", in.name)
 	case kind == reflect.Pointer || kind == reflect.Interface:
 		in.isUntyped = in.isUntyped || kind == reflect.Interface
 		return in.visit(value.Elem())
@@ -53,6 +55,11 @@ func (in inspection) visit(value reflect.Value) error {
 		return in.visitMembers(value)
 	}
 	return nil
+}
+
+// isNilReference leaves out slices and maps, which are sent as empty ones.
+func isNilReference(value reflect.Value) bool {
+	return (value.Kind() == reflect.Pointer || value.Kind() == reflect.Interface) && value.IsNil()
 }
 
 // needsType reports whether a value is more than JSON's strings, numbers, booleans, lists and objects.

@@ -63,6 +63,8 @@ func TestArgumentsThatWouldNotArriveAreRejected(t *testing.T) {
 	isDamaged(t, payment{time.Now(), 1999}, "the field Cents of")
 	isDamaged(t, price{1999}, "does not decode from its own JSON")
 	isDamaged(t, amount{big.NewInt(3)}, "panicked")
+	isDamaged(t, new((*int)(nil)), "V has a pointer to nil")
+	isDamaged(t, []*any{new(any)}, "V has a pointer to nil")
 	isDamaged(t, cycle, "nested too deeply")
 	isDamaged[fmt.Stringer](t, time.Nanosecond, "do not decode into their own type")
 	for _, untyped := range []any{errors.New("lost"), letter{}, time.Now(), []byte{1}, map[int]int{7: 100}, []any{&letter{}}} {
@@ -83,6 +85,8 @@ func TestArgumentsThatArriveAreAccepted(t *testing.T) {
 		Plain   any
 		Message *pb.Guard
 		Absent  fmt.Stringer
+		Patch   **int
+		Items   *[]int
 		Unset   struct{ hidden int }
 		Skipped string `json:"-"`
 		cache   int    `json:"-"`
@@ -92,6 +96,7 @@ func TestArgumentsThatArriveAreAccepted(t *testing.T) {
 	must(conclave.NewTask[arguments, none]("t", "q").Job(arguments{
 		Sent: time.Now(), Day: day{time.Now()}, Sum: *big.NewInt(1), Address: netip.IPv6Loopback(),
 		IP: net.IP{10, 0, 0, 1}, Bytes: []byte{0xff}, ByID: map[int]int{7: 100}, Message: message, Skipped: "\xff", cache: 1,
+		Patch: new(new(0)), Items: new([]int),
 		Plain: map[string]any{"a": []string{"b"}, "n": 1.5, "raw": json.RawMessage("{}"), "none": nil},
 	}))(t)
 }
@@ -104,6 +109,13 @@ func TestOnlyALenientTaskKeepsADamagedResult(t *testing.T) {
 	}
 	equal(t, run(task).IsResultDropped, true)
 	equal(t, string(run(task.Lenient()).Result), `{"cents":1999}`)
+}
+
+func TestNilIsAResult(t *testing.T) {
+	task := conclave.NewTask[*none, *letter]("t", "q")
+	route := task.Handle(func(context.Context, *conclave.Job, *none) (*letter, error) { return nil, nil })
+	outcome := conclavetest.NewAttempt(must(task.Job(nil))(t)).Run(t.Context(), conclave.Router(route))
+	equal(t, string(outcome.Result), "null")
 }
 
 func TestOnlyAnOptionalArgumentMayBeMissing(t *testing.T) {
