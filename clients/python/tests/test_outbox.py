@@ -36,7 +36,7 @@ REJECTED: list[tuple[dict[str, Any], str]] = [
     ({"replace": True}, "replace needs a key"),
     ({"replace": "yes", "key": "k"}, "replace must be True or False"),
     ({"delay": 1, "due": datetime(2100, 1, 1, tzinfo=UTC)}, "delay and due exclude each other"),
-    ({"delay": 80 * CENTURY}, "before the year 10000"),
+    ({"due": datetime.max.replace(tzinfo=UTC)}, "before the year 10000"),
     ({"keep_key": CENTURY + 1, "key": "k"}, "keep_key must be at most 100 years"),
     ({"keep_result": CENTURY + 1}, "keep_result must be at most 100 years"),
     ({"attempt_timeout": CENTURY + 1}, "attempt_timeout must be at most 100 years"),

@@ -123,7 +123,8 @@ class JobRef(Remote):
         showing = self._show(patience)
         if not await (showing if limit == 0 else until_stopped(showing)):
             raise no_result(self.number, "NOT_FOUND")
-        left = None if limit is None else max(limit - (now() - began), 0)
+        # Not zero, since a mere try does not take turns with the other waits.
+        left = limit and max(limit - (now() - began), 0.001)
         job = await self._engine.waits.run(self._call_wait, left, subject=f"job {self.number}")
         if job["outcome"] != "DONE":
             raise no_result(self.number, job["outcome"], job["error"])
