@@ -13,9 +13,8 @@ const OPT_OUT = "give the task { strict: false }";
 
 /** Throws if JSON would write a part of `value` without its content. */
 export function rejectLosses(value: unknown, path: string): void {
-  if (isLost(value)) throw new TypeError(`JSON cannot represent ${describeValue(value)} at ${path}`);
-  if (!isObject(value) || hasToJson(value)) return;
-  for (const key of Object.keys(value)) rejectLosses(value[key], `${path}.${key}`);
+  const loss = firstLoss(value, path);
+  if (loss) throw new TypeError(loss);
 }
 
 /**
@@ -33,21 +32,42 @@ export function rejectChangedResult(value: unknown): void {
   if (change) throw new TypeError(`${change}; return it in its JSON form, or ${OPT_OUT}`);
 }
 
+function firstLoss(value: unknown, path: string): string | undefined {
+  if (isLost(value)) return `JSON cannot represent ${describeValue(value)} at ${path}`;
+  if (!isObject(value) || hasToJson(value)) return undefined;
+  for (const key of Object.keys(value)) {
+    const loss = firstLoss(value[key], `${path}.${key}`);
+    if (loss) return loss;
+  }
+  return undefined;
+}
+
 /** `isIntact` judges each part that JSON does not preserve. */
 function firstChange(sent: unknown, received: unknown, path: string, isIntact: typeof isRestored): string | undefined {
   if (!isContainer(sent)) {
     return isPreserved(sent) || isIntact(sent, received) ? undefined : `JSON changes ${describeValue(sent)} at ${path}`;
   }
-  const members = isObject(received) ? received : undefined;
+  const members = membersOf(received, sent);
   for (const key of Array.isArray(sent) ? Array.from(sent.keys(), String) : Object.keys(sent)) {
     const part = sent[key];
     const isUnset = part === undefined && !Array.isArray(sent);
     const isSent = !["undefined", "function", "symbol"].includes(typeof part);
     const isLeftOut = isSent && members && !(key in members);
-    const change = !isUnset && !isLeftOut && firstChange(part, members?.[key], `${path}.${key}`, isIntact);
+    if (isUnset || (isLeftOut && isContainer(members))) continue;
+    const at = `${path}.${key}`;
+    // An instance that `parse` has built may have kept the part under another name.
+    const change = isLeftOut ? firstLoss(part, at) : firstChange(part, members?.[key], at, isIntact);
     if (change) return change;
   }
   return undefined;
+}
+
+/** A `Map` or `Set` that `parse` has made of a container gets that container's shape again. */
+function membersOf(received: unknown, sent: Members): Members | undefined {
+  let members = received;
+  if (types.isMap(received) && !Array.isArray(sent)) members = Object.fromEntries(received);
+  else if ((types.isMap(received) || types.isSet(received)) && received.size === sent.length) members = [...received];
+  return isObject(members) ? members : undefined;
 }
 
 function isLost(value: unknown): boolean {

@@ -56,6 +56,8 @@ export abstract class Grant implements AsyncDisposable {
   readonly #context = new Context();
   #loss?: Loss;
   #releasing?: Promise<void>;
+  /** The block of `await using`. */
+  #scope?: Block;
   #hasFailed = false;
 
   /** @internal */
@@ -98,9 +100,11 @@ export abstract class Grant implements AsyncDisposable {
     return engine.run(signal, Infinity, (it) => abortable(releasing, signal && it));
   }
 
-  // `await using` reads this at its declaration, which is the only sign that its scope begins.
+  // `await using` reads this at its declaration, which is the only sign that its scope begins. Other code may
+  // read it twice, to test and to call it, so all reads share one block.
   get [Symbol.asyncDispose](): () => Promise<void> {
-    const block = this.#newBlock();
+    if (!this.#scope?.isOpen) this.#scope = this.#newBlock();
+    const block = this.#scope;
     enterBlock(block);
     return async () => {
       block.isOpen = false;

@@ -76,7 +76,7 @@ export function encodeOptions(options: JobOptions): object {
   checkName("key", key);
   checkName("batch", batch);
   requireBoolean("allowEmpty", allowEmpty ?? false);
-  if (allowEmpty && !after?.length) throw invalid("allowEmpty needs after");
+  if (allowEmpty && !after) throw invalid("allowEmpty needs after");
   requireBoolean("replace", replace ?? false);
   requireBoolean("evenIfFailed", evenIfFailed ?? false);
   // JSON would turn NaN into null, which counts as omitted.

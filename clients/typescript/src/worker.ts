@@ -1,10 +1,10 @@
 import { checkOptions, ignoreStray, rejectUnknown, requireFunction } from "./arguments.js";
 import { Batcher } from "./batcher.js";
-import { type Handling, handling } from "./blocks.js";
+import { checkBlocks, type Handling, handling } from "./blocks.js";
 import { now } from "./clock.js";
 import { warnOfSeconds } from "./durations.js";
 import { type Engine, STOP_TIMEOUT } from "./engine.js";
-import { describe, invalid, WaitTimeout } from "./errors.js";
+import { describe, invalid, LockLost, WaitTimeout } from "./errors.js";
 import {
   ClaimedJob,
   type Job,
@@ -61,8 +61,8 @@ const SHUTDOWN: Stop = { reason: "shutdown", text: "was interrupted, since its w
 /** Runs a handler for each job of its queues, and reports how it ended. Outlasts outages. */
 export class Worker implements AsyncDisposable {
   /**
-   * Resolves once it has stopped. Rejects, also after the running jobs, if the cluster rejects it for good.
-   * It waits for the handlers, so they must not wait for it.
+   * Resolves once it has stopped. Rejects, also after the running jobs, if the cluster rejects it for good, or
+   * if it runs in the block of a lost grant. It waits for the handlers, so they must not wait for it.
    */
   readonly done: Promise<void>;
   readonly #engine: Engine;
@@ -181,6 +181,8 @@ export class Worker implements AsyncDisposable {
       );
     } catch (error) {
       if (signal.aborted) return;
+      // The block reports its loss itself, so an unhandled rejection must not end the process.
+      if (error instanceof LockLost) this.done.catch(() => {});
       if (!engine.isTransient(error)) throw error;
       engine.logger.warn(`failed to claim jobs of ${this.#queues.label}; retrying: ${describe(error)}`);
       await pause(500, signal);
@@ -188,6 +190,7 @@ export class Worker implements AsyncDisposable {
   }
 
   async #take(free: number, waitMs: number, signal: AbortSignal): Promise<void> {
+    checkBlocks(this.#engine);
     const session = await this.#engine.session(signal);
     const body = {
       queues: this.#queues.names,
@@ -199,10 +202,14 @@ export class Worker implements AsyncDisposable {
       undo: (request) => withdraw(session, body, request),
     });
     if (jobs.length === 0 && waitMs === 0) throw new WaitTimeout("no job is ready");
-    if (jobs.some((it) => it.progress === undefined)) {
+    try {
       // The cluster would reject some of their reports, which costs the session.
+      if (jobs.some((it) => it.progress === undefined)) throw tooOld("the cluster has not finished its upgrade");
+      // After a loss during the wait, the handlers could write nothing, and would only use up attempts.
+      checkBlocks(this.#engine);
+    } catch (error) {
       void session.giveBack(release(session, jobs));
-      throw tooOld("the cluster has not finished its upgrade");
+      throw error;
     }
     const last = jobs.at(-1);
     if (last) this.#queues.endTurn(last.job.queue);

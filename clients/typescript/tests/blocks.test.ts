@@ -64,6 +64,34 @@ for (const [name, block] of Object.entries(blocks)) {
   });
 }
 
+test("a worker in a lost block ends, and leaves the jobs to others", async (t) => {
+  const [client, queue] = [cluster.connect(t), cluster.connect(t).queue("singleton")];
+  let [runs, refusal]: [number, unknown] = [0, undefined];
+  const holding = client.lock("singleton", async (lock) => {
+    const worker = client.queue(queue.name).work(() => runs++);
+    await queue.put("");
+    await eventually("the first job", () => runs === 1);
+    await lose(lock);
+    await queue.put("", { attempts: 1 });
+    refusal = await worker.done.catch((error) => error);
+    // Nobody awaits this one, which must not end the process.
+    client.queue(queue.name).work(() => runs++);
+  });
+  await assert.rejects(holding, LockLost);
+  assert.ok(refusal instanceof LockLost);
+  await cluster.jobs(queue.name, { ready: 1 });
+  assert.equal(runs, 1);
+});
+
+test("a helper that tests for the disposer before it calls it leaves no block behind", async (t) => {
+  const client = cluster.connect(t);
+  const lock = await client.lock("probed");
+  await lose(lock);
+  assert.equal(typeof lock[Symbol.asyncDispose], "function");
+  await assert.rejects(lock[Symbol.asyncDispose](), LockLost);
+  await client.queue("probed").put("");
+});
+
 test("after a lost session, every kind of write fails in a block, and reads go on", async (t) => {
   const client = cluster.connect(t, { name: "paused" });
   const [queue, gc, slots] = [client.queue("writes"), client.safePoint("writes"), client.slots("writes", 1)];

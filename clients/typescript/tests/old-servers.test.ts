@@ -53,7 +53,8 @@ test("only the calls that need a field of 0.2.0 send it", async (t) => {
   const queue = client.queue("new");
   await assert.rejects(queue.put("", { after: ["b"] }), TOO_OLD);
   await assert.rejects(queue.unschedule("nightly"), TOO_OLD);
-  for (const options of [{}, { after: [] }, { after: ["b"], allowEmpty: true }]) await queue.put("", options);
+  for (const options of [{}, { after: [], allowEmpty: true }, { after: [] }, { after: ["b"], allowEmpty: true }])
+    await queue.put("", options);
   await client.unschedule("nightly");
   await client.close();
 });

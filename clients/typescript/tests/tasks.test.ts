@@ -57,7 +57,14 @@ test("an argument is accepted if `parse` restores or drops it, and only then", (
   job(new Refund(5), ({ cents }) => new Refund(cents));
   job(new Uint8Array([1]), (it) => Uint8Array.from(Object.values(it)));
   job({ id: 1, cache: new Map([[1, 2]]) }, ({ id }) => ({ id }));
+  job([new Date(0)], (it: string[]) => new Set(it.map((text) => new Date(text))));
+  job([["a", 5n]], (it: [string, number][]) => new Map(it.map(([key, id]) => [key, BigInt(id)])));
   const failed: [unknown, (it: never) => unknown][] = [
+    [[new Date(0)], (it) => new Set(it)],
+    [[null, Number.NaN], (it) => new Set(it)],
+    [[["a", new Set([1])]], (it) => new Map(it)],
+    [{ a: new Set([1]) }, (it) => new Map(Object.entries(it))],
+    [{ amount: Number.NaN }, ({ amount }) => new Refund(amount)],
     [Number.NaN, Number],
     [Infinity, (it) => it ?? undefined],
     [{ limit: Infinity }, ({ limit }) => limit],
