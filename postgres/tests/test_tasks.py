@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import Any
 
 import conclave
+import conclave.testing
 import psycopg
 import psycopg_pool
 import pytest
 import sqlalchemy
 from conclave import NewJob
 from conclave.postgres import aenqueue, enqueue
-from conclave.testing import adrain, drain
 from conftest import StartRelay
 from manual import example
 from psycopg.rows import class_row
@@ -33,6 +33,10 @@ from sqlalchemy.ext import asyncio as sqlalchemy_aio
 asyncpg, psycopg2 = import_module("asyncpg"), import_module("psycopg2")
 psycopg2_extras = import_module("psycopg2.extras")
 
+# The tests' servers are throwaway ones, but do not come from `conclave dev`.
+drain = partial(conclave.testing.drain, allow_real_cluster=True)
+adrain = partial(conclave.testing.adrain, allow_real_cluster=True)
+
 # Placeholders of each driver, quotes, and characters of up to four bytes.
 TEXT = "\ufeff%s %(a)s $1 :p0 {} ? ' \" \\ \n é 🙂"
 CENTURY = 3_155_760_000
@@ -43,7 +47,8 @@ JOBS: list[dict[str, Any]] = [
     {"body": TEXT, "group": TEXT, "key": TEXT, "headers": {TEXT: TEXT, "": ""}},
     {"priority": -(2**31), "attempts": 2**31 - 1, "attempt_timeout": 2.007, "keep_result": CENTURY},
     {"body": "é" * (1 << 19), "key": "é" * 512, "headers": {"a": "x" * 16_338}},
-    {"group": "", "key": "", "batch": "", "after": [], "delay": 0, "replace": False, "keep_key": 9},
+    dict.fromkeys(["group", "key", "batch"])
+    | {"after": [], "delay": 0, "replace": False, "keep_key": 9},
     {"due": DUE, "group": Group.FIRST},
     {"delay": 86_400},
     {"body": "first", "key": "kept", "keep_key": 7200},
@@ -59,7 +64,7 @@ const jobs = [
   {{ body: text, group: text, key: text, headers: {{ [text]: text, "": "", unset: undefined }} }},
   {{ priority: -(2 ** 31), attempts: 2 ** 31 - 1, attemptTimeoutMs: 2007, keepResultMs: century }},
   {{ body: large, key: "é".repeat(512), headers: {{ a: "x".repeat(16338) }} }},
-  {{ group: "", key: "", batch: "", after: [], delayMs: 0, replace: false, keepKeyMs: 9000 }},
+  {{ group: null, key: null, batch: null, after: [], delayMs: 0, replace: false, keepKeyMs: 9000 }},
   {{ due: new Date("{DUE.isoformat()}"), group: {{ toJSON: () => "first" }}, headers: null }},
   {{ delayMs: 86_400_000 }},
   {{ body: "first", key: "kept", keepKeyMs: 7_200_000 }},
@@ -71,8 +76,10 @@ const jobs = [
 TYPESCRIPT = """
 import assert from "node:assert/strict";
 import { connect, router, Task } from "conclave-client";
-import { drain } from "conclave-client/testing";
+import * as testing from "conclave-client/testing";
 import pg from "pg";
+const drain = (queue, handler, options) =>
+  testing.drain(queue, handler, { ...options, allowRealCluster: true });
 const pool = new pg.Pool({ connectionString: process.argv[1] });
 const client = connect();
 const send = new Task("send", { queue: "mail", attempts: 5, parse: ({ to }) => ({ to }) });
