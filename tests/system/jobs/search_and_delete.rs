@@ -72,6 +72,8 @@ async fn no_way_to_delete_many_jobs_hands_one_of_them_to_a_waiting_worker() {
 async fn a_search_selects_by_group_batch_key_and_escaped_text() {
     let (cluster, _jobs) = start("queue-labels").await;
     for line in [
+        // A dead job would otherwise keep its key.
+        "create q --halt-on-dead=false",
         "put q one --group acme --batch night",
         "put q two --group acme-2 --unique k",
         r#"put q ["M\u00fcller"] --group acme"#,

@@ -5,7 +5,7 @@ use std::{
     convert::Infallible,
     future::pending,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use conclave_client::{Client, Error, Put, SessionOptions, Slot, SlotMember, Slots};
@@ -16,10 +16,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use crate::support::{
-    client::{options, reason},
-    leaders::members,
-};
+use crate::support::client::{MEDIUM, options, reason};
 
 fn shards(client: &Client, count: u32) -> Slots {
     client.slots("shards", count).session_options(options())
@@ -195,8 +192,8 @@ async fn a_member_catches_up_after_a_reconnect_and_joins_again_after_a_lost_sess
 async fn a_member_keeps_its_lost_session_until_that_could_expire() {
     let cluster = Cluster::ready("slots-lost", 1).await;
     let proxy = Proxy::start(cluster.endpoints().remove(0)).await;
-    let (client, cut_off) = (cluster.client(), Client::connect(&proxy.endpoints).unwrap());
-    let ttl = TIMEOUT * 100;
+    let cut_off = Client::connect(&proxy.endpoints).unwrap();
+    let ttl = MEDIUM;
     let slots = shards(&cut_off, 1).session_options(SessionOptions { ttl, ..options() });
     let (sender, mut calls) = mpsc::unbounded_channel();
     let work = move |slot: Slot| {
@@ -206,13 +203,14 @@ async fn a_member_keeps_its_lost_session_until_that_could_expire() {
     let _served = tokio::spawn(async move { slots.serve("a", work).await });
     let slot = soon(calls.recv()).await.unwrap();
 
-    // This ends the session only for the client.
-    proxy.set(Link::Down);
-    slot.session().clone().close().await.unwrap_err();
+    // The renewals still arrive, so this ends the session only for the client.
+    proxy.set(Link::Mute);
+    soon(slot.lost()).await;
+    let lost = Instant::now();
     proxy.set(Link::Up);
-    members(&client, 2).await;
-    let owner = client.leader("shards/0").await.unwrap().unwrap();
-    assert_eq!(owner.term, slot.term());
+    let next = soon(calls.recv()).await.unwrap();
+    // A lower bound, which no load can break.
+    assert!(lost.elapsed() > ttl.mul_f64(0.15) && next.term() > slot.term());
 }
 
 #[tokio::test]
