@@ -89,7 +89,7 @@ pub(crate) fn acquire(
     } = command;
     let lock = key.slice(..name.len());
     remove_if_restored(contenders, context, &key);
-    stopping::confirm(contenders, context, &key);
+    stopping::confirm(contenders, context, &key, reentrant);
     if plain {
         return acquire_plain(contenders, context, &lock, key, id, acquire_id);
     }
@@ -376,7 +376,9 @@ fn is_undone_by(
     acquire_id: u64,
 ) -> bool {
     match value::delay(record) {
-        Some(left) if acquire_id == 0 => !left.reentrant,
+        Some(left) if acquire_id == 0 => {
+            !left.reentrant || left.inner.is_empty() && stopping::is_awaited(context, record)
+        }
         Some(left) => value::acquire_ids(&left).any(|other| other == acquire_id),
         None => acquire_id == 0 || is_requested_by(contenders, context, record, acquire_id),
     }

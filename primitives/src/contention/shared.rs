@@ -65,7 +65,7 @@ pub(crate) fn acquire(
     };
     for (lock, key, mode) in members() {
         remove_if_restored(contenders, context, key);
-        stopping::confirm(contenders, context, key);
+        stopping::confirm(contenders, context, key, reentrant);
         if let Some(record) = context.overlay.get(key).cloned() {
             return join(
                 contenders, context, &lock, &record, acquire_id, mode, reentrant,
@@ -73,7 +73,14 @@ pub(crate) fn acquire(
         }
     }
     for (lock, key, mode) in members() {
-        let waits = || has_others(contenders, &lock, key) && !contenders.has_room(&lock, mode);
+        let waits = || {
+            // The index still has the former key that this request has just removed.
+            let former = context.view().keyspace.get(key);
+            let former = former.filter(|it| stopping::is_awaited(context, it));
+            let freed = former.map(|it| contenders.sets.mode_of(key, it.create_revision));
+            let freed = freed.map_or(0, Mode::permits);
+            has_others(contenders, &lock, key) && !contenders.has_room(&lock, mode, freed)
+        };
         if wait_ms == Some(0) && waits() {
             return Err(Rejection::Held);
         }

@@ -8,8 +8,9 @@
 //! **Rules.**
 //! - The token is stale at once.
 //! - The delay lasts for [`limits::stopping_ms`], or for the holder's own lock-delay if that is longer.
-//! - It ends early when the holder releases or resigns. Unless it has its own lock-delay, it also ends
-//!   when the holder asks for the lock again, or closes its session, and the release is reported as failed.
+//! - It ends early when the holder releases or resigns. After an operator's force, that call still fails.
+//! - Unless the holder has its own lock-delay, it also ends when the holder closes its session, or asks
+//!   for the lock again without reentering it.
 //! - An etcd client is not told, and so does not stop. It would also take its remaining key for a grant.
 //!   Its key is therefore deleted at once.
 
@@ -65,10 +66,17 @@ pub(super) fn remove_if_forced_out(
 }
 
 /// Stops waiting for the former holder with this key, since it has shown that it has stopped.
-pub(super) fn confirm(contenders: &Contenders, context: &mut Context<'_>, key: &Bytes) {
+/// A request that `reenters` shows nothing if the holder was reentrant, since it may be a nested one.
+pub(super) fn confirm(
+    contenders: &Contenders,
+    context: &mut Context<'_>,
+    key: &Bytes,
+    reenters: bool,
+) {
     if contenders.first_timer().is_some()
         && waits_for_holders(context)
         && let Some(record) = context.view().keyspace.get(key)
+        && !(reenters && value::delay(record).is_some_and(|it| it.reentrant))
     {
         remove_if_forced_out(contenders, context, record);
     }
@@ -97,7 +105,7 @@ pub(super) fn before_end(
     }
     for forced in context.view().system.forced_releases_of(session) {
         if let Ok(key) = contender_key(&forced.lock, session, &forced.owner) {
-            confirm(contenders, context, &key);
+            confirm(contenders, context, &key, false);
         }
     }
 }

@@ -129,11 +129,11 @@ pub(crate) fn session_of(record: &Record) -> Option<SessionId> {
     record.lease.or_else(lost)
 }
 
-/// The lock-delay value for a holder that is lost now, if it requested a delay or `at_least_ms` is not 0.
+/// The lock-delay value for a holder that is lost now, if it requested a delay or `stopping_ms` is not 0.
 /// It retains the acquires that share the grant, so that only releasing the last one ends the delay early.
-pub(crate) fn lock_delay_value(holder: &Record, now: LogTime, at_least_ms: u64) -> Option<Bytes> {
+pub(crate) fn lock_delay_value(holder: &Record, now: LogTime, stopping_ms: u64) -> Option<Bytes> {
     let value = native(holder)?;
-    let delay_ms = Some(value.delay_ms.max(at_least_ms)).filter(|ms| *ms != 0)?;
+    let delay_ms = Some(value.delay_ms.max(stopping_ms)).filter(|ms| *ms != 0)?;
     let left = LockContender {
         wait_until_ms: 0,
         delay_until_ms: end_of(now, delay_ms),

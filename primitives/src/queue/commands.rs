@@ -171,8 +171,7 @@ impl<'a, 'b> Commands<'a, 'b> {
             let record = self.context.records.get(&stored::job_key(number));
             stored::job(record.expect("a job that holds a key has a record"))
         };
-        let is_new =
-            |batch: &String| self.is_unfinished(batch) && !existing().after.contains(batch);
+        let is_new = |batch: &String| self.is_unfinished(batch) && !self.waits_for(number, batch);
         if !job.replace && Status::of(&self.state(number)).is_dead() {
             Err(Conflict::KeyOfDeadJob.about(&number.to_string()))
         } else if job.replace && existing().group != job.group {

@@ -186,11 +186,15 @@ impl World {
     }
 
     fn acquire(&mut self, locks: &[(Who, Mode)], mut terms: Terms) {
-        // A shared try is judged while its own former key is still there.
+        // A shared try does not count on the waiters that its own former key lets in.
         let is_awaited = |who| self.model.get(who).is_some_and(|it| it.is_awaited());
+        let has_waiters = |who: &Who| {
+            let mut keys = self.model.keys.iter().filter(|it| it.who.lock == who.lock);
+            keys.any(|it| it.who != *who && !self.model.holds(it))
+        };
         if locks
             .iter()
-            .any(|(who, mode)| mode.is_shared() && is_awaited(*who))
+            .any(|(who, mode)| mode.is_shared() && is_awaited(*who) && has_waiters(who))
         {
             terms.wait_ms = terms.wait_ms.filter(|ms| *ms != 0);
         }
@@ -208,7 +212,7 @@ impl World {
             delay_until: None,
         };
         let keys = Vec::from_iter(locks.iter().map(|(who, _)| *who));
-        let expected = self.model.asking(&keys, |it| {
+        let expected = self.model.asking(&keys, value.is_reentrant, |it| {
             it.acquire(locks, &value, terms.wait_ms == Some(0))
         });
         let set = LockAcquireSet {
@@ -259,7 +263,7 @@ impl World {
         };
         let expected = self
             .model
-            .asking(&[who], |it| it.acquire_plain(who, companion));
+            .asking(&[who], false, |it| it.acquire_plain(who, companion));
         let acquire = LockAcquire {
             plain: true,
             tag: self.tag(),
@@ -274,9 +278,9 @@ impl World {
             is_candidate: true,
             wait_until: self.deadline(wait_ms),
         };
-        let expected = self
-            .model
-            .asking(&[who], |it| it.campaign(who, companion, wait_ms == Some(0)));
+        let expected = self.model.asking(&[who], false, |it| {
+            it.campaign(who, companion, wait_ms == Some(0))
+        });
         let campaign = ElectCampaign {
             name: who.lock.to_owned(),
             session_id: who.session.0,

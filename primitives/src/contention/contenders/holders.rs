@@ -72,10 +72,14 @@ impl Contenders {
         last.into_iter().flat_map(|last| self.lines.behind(last))
     }
 
-    /// Whether a new contender in this mode would be admitted behind the current ones.
-    pub(crate) fn has_room(&self, lock: &Bytes, mode: Mode) -> bool {
+    /// Whether a new contender in this mode would be admitted behind the current ones, once they have freed
+    /// these permits.
+    pub(crate) fn has_room(&self, lock: &Bytes, mode: Mode, freed_permits: u32) -> bool {
+        let taken = self
+            .permits_taken(lock)
+            .saturating_sub(freed_permits.into());
         let is_open = |last| self.lines.behind(last).next().is_none();
-        self.last_sharing(lock).is_some_and(is_open) && mode.fits_behind(self.permits_taken(lock))
+        self.last_sharing(lock).is_some_and(is_open) && mode.fits_behind(taken)
     }
 
     fn last_admitted(&self, lock: &Bytes) -> Option<&Ticket> {

@@ -13,7 +13,8 @@
 //!
 //! If a member was cancelled before it was dead, the batch is *incomplete*. A waiter would run without
 //! some of its inputs, so it becomes dead once all of its batches have ended, unless it has
-//! `even_if_failed`. Cancelling a dead member is how an operator skips it.
+//! `even_if_failed`. Cancelling a dead member is how an operator skips it. That does not apply to such a
+//! waiter, or purging a pipeline stage by stage would start its last stage.
 //!
 //! A dead member keeps its batch unfinished, except for waiters with `even_if_failed`. For those,
 //! an end record is written as soon as only dead members are left. The record makes that outcome
@@ -106,8 +107,11 @@ impl Commands<'_, '_> {
     pub(in crate::queue) fn hold(&mut self, job: &mut NewJob) -> Result<bool, Rejection> {
         job.after.sort_unstable();
         job.after.dedup();
-        let unknown = job.after.extract_if(.., |name| !self.await_batch(name));
-        if let Some(name) = unknown.last().filter(|_| job.reject_unknown_batches) {
+        let may_be_empty = !job.reject_unknown_batches;
+        let unknown = job
+            .after
+            .extract_if(.., |name| !self.await_batch(name, may_be_empty));
+        if let Some(name) = unknown.last().filter(|_| !may_be_empty) {
             return Err(Conflict::UnknownBatch.about(&name));
         }
         if job.after.is_empty() {
@@ -133,12 +137,13 @@ impl Commands<'_, '_> {
 
     /// Whether a new waiter can wait for this batch. If that has finished, it ends once more with this
     /// command, which releases the waiter.
-    fn await_batch(&mut self, name: &str) -> bool {
+    fn await_batch(&mut self, name: &str, may_be_empty: bool) -> bool {
         if !self.has_version(FINISHED_BATCHES_SINCE) {
             return self.is_unfinished(name);
         }
         if !self.batches.records.contains_key(name) && !self.is_unfinished(name) {
-            let Some(batch) = self.remembered(name) else {
+            let remembered = self.remembered(name);
+            let Some(batch) = remembered.filter(|it| !(may_be_empty && it.was_awaited)) else {
                 return false;
             };
             let since = self.newest();
@@ -191,8 +196,7 @@ impl Commands<'_, '_> {
 
     /// The state of a waiter whose batches have all ended.
     fn dead_if_incomplete(&self, number: JobNumber, state: JobState) -> JobState {
-        let is_incomplete = |it: &&AwaitedBatch| it.counts.is_some_and(|it| it.is_incomplete);
-        let Some(awaited) = state.awaited.iter().find(is_incomplete) else {
+        let Some(awaited) = state.awaited.iter().find(|it| is_incomplete(it)) else {
             return state;
         };
         let entry = self.index.entry(number).expect("a waiter is indexed");
@@ -200,6 +204,23 @@ impl Commands<'_, '_> {
         let error = format!("jobs of the batch `{name}` were cancelled");
         let error = self.fitting_error(number, &state.error, &error, &mut Growth::default());
         self.retries(number).dead(state, &error)
+    }
+
+    /// Whether a dead job has never run, because a batch that it awaited was incomplete.
+    pub(in crate::queue) fn lacked_inputs(&self, number: JobNumber) -> bool {
+        let state = self.state(number);
+        state.attempts == 0 && state.awaited.iter().any(is_incomplete)
+    }
+
+    /// Whether this job, which may be new in this command, will wait for the batch's next end.
+    pub(in crate::queue) fn waits_for(&self, number: JobNumber, name: &String) -> bool {
+        let Some(entry) = self.index.entry(number) else {
+            let record = self.context.records.get(&stored::job_key(number));
+            return record.is_some_and(|it| stored::job(it).after.contains(name));
+        };
+        let batch = self.index.batches.get(name);
+        entry.held_for().any(|(_, held)| held == name)
+            && batch.is_some_and(|it| !it.releases(number, entry.even_if_failed()))
     }
 
     /// Writes the end record of a batch that has only dead members left, which releases the waiters
@@ -274,6 +295,10 @@ impl Commands<'_, '_> {
         }
         self.batches.records.get_mut(name).expect("just inserted")
     }
+}
+
+fn is_incomplete(awaited: &AwaitedBatch) -> bool {
+    awaited.counts.is_some_and(|it| it.is_incomplete)
 }
 
 fn has_unfinished(batch: &JobBatch) -> bool {

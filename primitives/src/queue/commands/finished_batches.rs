@@ -10,6 +10,7 @@
 //! - A waiter for a remembered batch is released, or made dead, as if it had come in time.
 //! - A new member continues the counts, unless a job has awaited the batch. That waiter has been
 //!   released, is dead or was cancelled, so this round is over, and the member starts a new batch.
+//!   Likewise, a waiter that allows an empty batch then belongs to a new round without members.
 
 use conclave_core::{limits, planted};
 use conclave_proto::internal::{FinishedBatch, JobBatch};

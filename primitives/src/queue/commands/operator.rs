@@ -186,7 +186,7 @@ impl Commands<'_, '_> {
             };
             self.keep_finished(number, &job, end);
         }
-        let exit = if status.is_dead() {
+        let exit = if status.is_dead() && !self.lacked_inputs(number) {
             Exit::Skipped
         } else {
             Exit::Cancelled

@@ -54,6 +54,8 @@ impl Commands<'_, '_> {
             queue: entry.queue.to_string(),
             group: entry.group().to_owned(),
             until_ms: after(self.context.now(), limits::stopping_ms(ttl_ms)),
+            is_exclusive: entry.group_concurrency() == 1,
+            is_always_exclusive: entry.is_always_exclusive(),
         };
         let key = stored::stopping_key(claim.token, number);
         self.context

@@ -13,7 +13,7 @@ use std::{
 };
 
 use conclave_core::{ids::Revision, planted};
-use conclave_proto::internal::{JobGroup, job_state::Turn};
+use conclave_proto::internal::{JobGroup, StoppingClaim, job_state::Turn};
 
 use super::{
     Entries, JobNumber,
@@ -28,7 +28,7 @@ pub(in crate::queue) struct Group {
     /// The unordered jobs that are ready, with their group concurrency.
     ready_unordered: BTreeMap<Rank, u32>,
     claimed: BTreeSet<JobNumber>,
-    /// The claimed jobs that allow no other claim, whatever the settings of later jobs.
+    /// The claims, including stopping ones, that allow no other claim, whatever the settings of later jobs.
     exclusive: u32,
     /// Those of them that allow none whatever the group's own concurrency.
     always_exclusive: u32,
@@ -159,11 +159,20 @@ impl Group {
         self.is_empty() && self.record.is_none() && self.stopping.is_empty()
     }
 
-    pub(super) fn set_stopping(&mut self, claim: (Revision, JobNumber), is_stopping: bool) {
+    pub(super) fn set_stopping(
+        &mut self,
+        claim: (Revision, JobNumber),
+        record: &StoppingClaim,
+        is_stopping: bool,
+    ) {
         if is_stopping {
             self.stopping.insert(claim);
+            self.exclusive += u32::from(record.is_exclusive);
+            self.always_exclusive += u32::from(record.is_always_exclusive);
         } else {
             self.stopping.remove(&claim);
+            self.exclusive -= u32::from(record.is_exclusive);
+            self.always_exclusive -= u32::from(record.is_always_exclusive);
         }
     }
 

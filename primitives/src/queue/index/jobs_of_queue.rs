@@ -167,7 +167,7 @@ impl QueueIndex {
         }
         if !stopping.group.is_empty() {
             self.change_group(&stopping.group, entries, |group| {
-                group.set_stopping(claim, is_stopping);
+                group.set_stopping(claim, stopping, is_stopping);
             });
         }
     }

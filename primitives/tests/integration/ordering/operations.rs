@@ -225,6 +225,42 @@ fn a_waiter_that_lacks_its_inputs_is_dead_with_the_reason_and_can_be_redriven() 
 }
 
 #[test]
+fn cancelling_a_pipeline_stage_by_stage_starts_none_of_them() {
+    let mut driver = Driver::at_version(FINISHED_BATCHES_SINCE);
+    let stages = [staged("a", &[]), staged("b", &["a"]), staged("", &["b"])];
+    driver.queue(put(stages)).unwrap();
+    for number in [1, 2] {
+        assert!(delete(&mut driver, number, (true, false)));
+        driver.pass(1);
+        assert!(take(&mut driver, 1).is_empty());
+    }
+    let error = driver.job(3).unwrap().error;
+    assert_eq!(error, "jobs of the batch `b` were cancelled");
+}
+
+#[test]
+fn a_running_waiter_does_not_stand_in_for_that_of_the_next_round() {
+    let mut driver = Driver::at_version(FINISHED_BATCHES_SINCE);
+    let round = || {
+        let waiter = NewJob {
+            key: "report".to_owned(),
+            ..staged("", &["a"])
+        };
+        put([staged("a", &[]), waiter])
+    };
+    driver.queue(round()).unwrap();
+    driver.queue(round()).unwrap();
+    let members = take(&mut driver, 2);
+    ack(&mut driver, &members);
+    driver.pass(1);
+    assert_eq!(take(&mut driver, 2).len(), 1);
+    assert_eq!(
+        conflict(&mut driver, round()),
+        Conflict::DuplicateWithOtherBatch
+    );
+}
+
+#[test]
 fn finished_batches_are_evicted_like_results_and_are_then_unknown() {
     let mut driver = Driver::at_version(FINISHED_BATCHES_SINCE);
     driver.quota_bytes = 16 << 20;

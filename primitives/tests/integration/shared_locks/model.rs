@@ -185,7 +185,7 @@ impl Model {
         self.keys.iter().filter(contends).count() == key.set.len().max(1)
     }
 
-    fn holds(&self, key: &Key) -> bool {
+    pub(super) fn holds(&self, key: &Key) -> bool {
         self.standing(key) == Standing::Holds
     }
 
@@ -269,11 +269,13 @@ impl Model {
     pub(super) fn asking(
         &mut self,
         keys: &[Who],
+        is_reentrant: bool,
         request: impl FnOnce(&mut Self) -> Response,
     ) -> Response {
         let before = self.clone();
+        let is_nested = |key: &Key| is_reentrant && key.delay().is_some_and(|it| it.is_reentrant);
         self.keys
-            .retain(|it| !(it.is_awaited() && keys.contains(&it.who)));
+            .retain(|it| !it.is_awaited() || !keys.contains(&it.who) || is_nested(it));
         request(self).inspect_err(|_| *self = before)
     }
 
@@ -379,7 +381,9 @@ impl Model {
             return Ok(Accepted::Reply(Reply::ReleasedAfterLoss));
         }
         let is_undone = |key: &Key| match key.delay() {
-            Some(delay) if hold == 0 => !delay.is_reentrant,
+            Some(delay) if hold == 0 => {
+                !delay.is_reentrant || key.is_awaited() && delay.holds.len() == 1
+            }
             Some(delay) => delay.holds.contains(&hold),
             None => hold == 0 || key.requests().contains(&hold),
         };

@@ -67,6 +67,10 @@ const inGroup = ({ number, halted_by, behind, job }) => {
     return { tone: "danger", title: html`Halted by dead ${jobLink(halted_by)}`, detail };
   }
   if (behind === "0") return undefined;
+  if (behind === number) {
+    const detail = "It can start once that worker has confirmed that it has stopped, or after at most 30 seconds.";
+    return { tone: "info", title: "Its previous attempt is still stopping", detail };
+  }
   // This holds for unordered groups too. The queue's setting may have changed since the job was put.
   const detail = html`It can start once it is next in the group ${name(job.group)}, and the group's concurrency allows.`;
   return { tone: "info", title: html`Behind ${jobLink(behind)}`, detail };

@@ -156,6 +156,8 @@ fn of_job_itself(job: &JobInfo) -> Option<String> {
         Some(format!("halted by dead job {}", job.halted_by))
     } else if !job.held_for.is_empty() {
         Some(format!("held for {}", batches(job.held_for.iter())))
+    } else if job.behind == job.number {
+        Some("its previous attempt is still stopping".to_owned())
     } else if job.behind != 0 {
         Some(format!("behind job {}", job.behind))
     } else if job.suspect {

@@ -64,6 +64,8 @@ struct Batch {
     /// The members that have left it.
     left: BatchCounts,
     was_awaited: bool,
+    /// The moment of the last put that awaited it.
+    awaited_at: u64,
     /// Once it has finished: the last time at which it is remembered.
     until_ms: Option<u64>,
 }
@@ -73,6 +75,7 @@ struct Batch {
 pub(super) struct Stopping {
     pub(super) claim: JobClaim,
     group: String,
+    settings: Settings,
     until_ms: u64,
 }
 
@@ -86,6 +89,8 @@ pub(super) struct Model {
     /// Whether the queue ever sets `halt_on_dead`.
     pub(super) sets_halt: bool,
     pub(super) stopping: Vec<Stopping>,
+    /// The moment of the latest put.
+    put_at: u64,
     pub(super) now_ms: u64,
     pub(super) groups: Groups,
     newest: JobNumber,
@@ -119,7 +124,7 @@ impl Job {
         if new.replace {
             new.group == self.new.group
         } else {
-            self.status != Status::Dead && awaited.all(|it| self.held_for.contains(it))
+            self.status != Status::Dead && awaited.all(|it| self.new.after.contains(it))
         }
     }
 
@@ -141,6 +146,7 @@ impl Model {
             is_strict: false,
             sets_halt: true,
             stopping: Vec::new(),
+            put_at: 0,
             now_ms: 0,
             groups: Groups::default(),
             newest: 0,
@@ -175,12 +181,13 @@ impl Model {
         let is_ahead = |it: &&Job| is_in_turn(it) && it.own_rank() < job.own_rank();
         let own = self.groups.get(&job.new.group).own_concurrency;
         let stopping = self.stopping.iter().filter(|it| it.group == job.new.group);
-        let places = claimed.len() + stopping.count();
+        let running = claimed.iter().map(|it| it.settings);
+        let running = Vec::from_iter(running.chain(stopping.map(|it| it.settings)));
         let has_room = if own == 0 || job.settings.halts {
-            places < job.settings.concurrency as usize
-                && claimed.iter().all(|it| it.settings.concurrency > 1)
+            running.len() < job.settings.concurrency as usize
+                && running.iter().all(|it| it.concurrency > 1)
         } else {
-            places < own as usize && claimed.iter().all(|it| !it.settings.halts)
+            running.len() < own as usize && running.iter().all(|it| !it.halts)
         };
         is_in_turn(job) && job.new.after.is_empty() && !waiting.iter().any(is_ahead) && has_room
     }
@@ -242,6 +249,7 @@ impl Model {
     pub(super) fn put(&mut self, jobs: &[NewJob]) -> Option<Vec<JobNumber>> {
         self.moment += 1;
         let start = self.moment;
+        self.put_at = start;
         for new in jobs.iter().filter(|it| !it.batch.is_empty()) {
             let batch = self.batches.entry(new.batch.clone()).or_default();
             if batch.until_ms.take().is_some() && batch.was_awaited {
@@ -274,15 +282,21 @@ impl Model {
     }
 
     fn add(&mut self, mut new: NewJob, unfinished: &[String]) -> Option<JobNumber> {
+        let is_meant = |it: &Batch| {
+            let is_over = it.was_awaited && it.until_ms.is_some() && it.awaited_at != self.put_at;
+            new.reject_unknown_batches || !is_over
+        };
         let is_known = |name: &String| {
-            unfinished.contains(name) || self.is_strict && self.batches.contains_key(name)
+            unfinished.contains(name)
+                || self.is_strict && self.batches.get(name).is_some_and(is_meant)
         };
         if new.reject_unknown_batches && !new.after.iter().all(is_known) {
             return None;
         }
-        new.after.retain(is_known);
+        new.after = Vec::from_iter(new.after.iter().filter(|it| is_known(it)).cloned());
         for name in &new.after {
-            self.batches.get_mut(name).unwrap().was_awaited = true;
+            let batch = self.batches.get_mut(name).unwrap();
+            (batch.was_awaited, batch.awaited_at) = (true, self.put_at);
         }
         self.newest += 1;
         self.moment += 1;
@@ -348,7 +362,8 @@ impl Model {
 
     pub(super) fn cancel(&mut self, number: JobNumber) {
         let job = &self.jobs[self.position(number)];
-        let is_incomplete = self.is_strict && job.status != Status::Dead;
+        let lacked_inputs = job.attempts == 0 && job.awaited.values().any(|it| it.is_incomplete);
+        let is_incomplete = self.is_strict && (job.status != Status::Dead || lacked_inputs);
         if let Some(claim) = job
             .claim()
             .filter(|_| self.is_strict && !job.new.group.is_empty())
@@ -356,6 +371,7 @@ impl Model {
             self.stopping.push(Stopping {
                 claim,
                 group: job.new.group.clone(),
+                settings: job.settings,
                 until_ms: self.now_ms + STOPPING_MS,
             });
         }
