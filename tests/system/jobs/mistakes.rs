@@ -104,6 +104,7 @@ async fn an_empty_name_or_a_time_in_another_unit_is_rejected() {
         fails(&cluster, &format!("queue put q x --{flag}="), 64, flag).await;
     }
     fails(&cluster, "queue work q --ttl 30000 -- true", 64, "30000ms").await;
+    fails(&cluster, "lease grant 30000.0", 64, "30000ms").await;
 
     let number = queue.put(job().attempts(1)).await.unwrap().number;
     let snooze = async |_| io::Result::Ok(Next::snooze(57 * YEAR));

@@ -32,6 +32,7 @@ async fn a_delete_of_a_range_or_of_everything_has_to_say_so() {
     fails(&cluster, "kv del a c", 64, "--range").await;
     fails(&cluster, "kv del a --all", 64, "takes none").await;
     // Two spaces enclose an empty argument.
+    fails(&cluster, "kv del a  --range", 64, "is empty").await;
     for line in [
         "kv del  --prefix",
         "kv del  --from",
@@ -85,6 +86,8 @@ async fn an_imported_list_replaces_the_stored_one() {
         ("l: [b]", "l/0=b l/note=n l0=o"),
         ("l: []", "l=[] l/note=n l0=o"),
         ("l: [d]", "l/0=d l/note=n l0=o"),
+        ("l:", "l= l/note=n l0=o"),
+        ("l: [e]", "l/0=e l/note=n l0=o"),
     ] {
         assert_eq!(import(&cluster, "", yaml, &[]).await.code, 0);
         assert_eq!(stored(&cluster).await, expected, "{yaml}");
@@ -108,4 +111,8 @@ async fn a_watch_stops_at_a_value_that_its_command_might_miss() {
         ok(&cluster, &format!("{watch} --stdin -- wc -c")).await,
         "70000\n"
     );
+    let next = cluster.client().kv().put(Put::new("site", "y")).await;
+    let watch = format!("watch site --rev {}", next.unwrap().revision);
+    let line = format!("{watch} --events 1 --prev --stdin -- true");
+    fails(&cluster, &line, 1, "omit --prev").await;
 }

@@ -329,6 +329,9 @@ fn delete_of(args: &DelArgs) -> Result<Delete, Failure> {
         )
     } else if range == KeyRange::all() {
         (!args.all).then_some("this would delete every key; add --all if you mean that")
+    } else if !args.all && keys.key.is_empty() || keys.end.as_ref().is_some_and(|it| it.is_empty())
+    {
+        Some("a key is empty; is a variable unset?")
     } else {
         args.all
             .then_some("--all deletes every key, so it takes none")

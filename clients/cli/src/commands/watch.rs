@@ -118,7 +118,9 @@ fn start(event: &Event, args: &WatchArgs, group: Group) -> Result<Child, Failure
     ] {
         match bytes {
             Some(bytes) if fits(bytes) => command.env(name, OsStr::from_bytes(bytes)),
-            Some(_) if !args.stdin => return Err(unfit(name, event)),
+            Some(_) if !args.stdin || name == "CONCLAVE_PREV_VALUE" => {
+                return Err(unfit(name, event));
+            }
             _ => command.env_remove(name),
         };
     }
@@ -131,9 +133,13 @@ fn start(event: &Event, args: &WatchArgs, group: Group) -> Result<Child, Failure
 fn unfit(variable: &str, event: &Event) -> Failure {
     let key = output::shown(&event.kv.key);
     let revision = event.kv.mod_revision;
+    let remedy = match variable {
+        "CONCLAVE_PREV_VALUE" => "omit --prev, and continue with",
+        _ => "let the command read the value from stdin, and continue with --stdin",
+    };
     let text = format!(
-        "cannot set {variable} for `{key}`: it would have NUL bytes or exceed 64 KiB; let the command \
-         read the value from stdin, and continue with --stdin --rev {revision}"
+        "cannot set {variable} for `{key}`: it would have NUL bytes or exceed 64 KiB; {remedy} \
+         --rev {revision}"
     );
     Failure::new(GENERAL, text)
 }

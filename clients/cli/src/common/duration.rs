@@ -24,7 +24,7 @@ pub(crate) fn parse_hold(text: &str) -> Result<Duration, String> {
 /// Explains a bare number such as 1500 or 30000. People write such round numbers for milliseconds,
 /// and whole hours or days, such as 18000 or 432000, for seconds.
 fn doubt_of_unit(text: &str) -> Option<String> {
-    let number: u32 = text.trim().parse().ok()?;
+    let number: u32 = text.trim().trim_end_matches(".0").parse().ok()?;
     let whole = if number < 86_400 { 3_600 } else { 86_400 };
     (number.is_multiple_of(500) && !number.is_multiple_of(whole)).then(|| {
         let time = exact(u64::from(number) * 1_000);

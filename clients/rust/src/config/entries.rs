@@ -11,10 +11,7 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::kv::keys::{KeyRange, KeyValue};
-
-/// The value that stands for a list without items.
-pub(super) const EMPTY_LIST: &str = "[]";
+use crate::kv::keys::KeyRange;
 
 /// Keys, relative to a prefix, with their values. Use it as a [`BTreeMap`], or convert one with
 /// `.into()`.
@@ -50,8 +47,7 @@ impl Entries {
     }
 
     /// Whether a stored key belongs to an earlier version of one of the lists.
-    pub(super) fn replaces(&self, stored: &KeyValue) -> bool {
-        let key = &stored.key[..];
+    pub(super) fn replaces(&self, key: &[u8]) -> bool {
         let is_item = |slash: usize| {
             let mut index = key[slash + 1..]
                 .iter()
@@ -61,8 +57,7 @@ impl Entries {
                 && index.peek().is_some()
                 && index.all(u8::is_ascii_digit)
         };
-        (self.lists.contains(key) && stored.value == EMPTY_LIST)
-            || (0..key.len()).any(|at| key[at] == b'/' && is_item(at))
+        self.lists.contains(key) || (0..key.len()).any(|at| key[at] == b'/' && is_item(at))
     }
 }
 

@@ -198,7 +198,7 @@ impl Target {
                 _ if self.entries.contains_key(&found.key) => {
                     current.insert(found.key.clone(), found);
                 }
-                Others::Ignore if !self.entries.replaces(&found) => {}
+                Others::Ignore if !self.entries.replaces(&found.key) => {}
                 _ if self.were_leased.contains(&found.key) => {}
                 _ if is_transient(&found) => changes.leased += 1,
                 Others::Count => changes.kept += 1,

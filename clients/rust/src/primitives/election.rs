@@ -285,14 +285,7 @@ impl Leadership {
     /// # Errors
     /// [`Error::NotHolder`] or [`Error::SessionLost`] if leadership was already lost.
     pub async fn resign(self) -> Result<(), Error> {
-        let loss = self.session().core().loss_of(self.term());
-        let loss = loss.filter(|_| self.step_down_within().is_none());
-        self.held.release().await?;
-        // The cluster accepts this from a leader that an operator has forced out.
-        loss.map_or(Ok(()), |reason| {
-            let message = reason.to_string();
-            Err(Error::NotHolder { message })
-        })
+        self.held.release().await
     }
 
     /// Resigns even if clones remain, which would block the successor.

@@ -252,9 +252,8 @@ impl Client {
             };
             async move { SafePointClient::new(line).release(request).await }
         };
-        let attempt = |limit| self.transport.attempt(limit, call);
-        let response = self.transport.retry_until_applied(CALL_TIMEOUT, attempt);
-        Ok(response.await?.released)
+        let response = self.transport.once(CALL_TIMEOUT, call).await;
+        Ok(response?.released)
     }
 }
 

@@ -106,7 +106,7 @@ fn show(
         JobOutcome::ResultDropped if !needs_result => ("done", 0, String::new()),
         JobOutcome::ResultDropped => {
             let why = "is done, but its result was dropped: it needs --keep-result, space, and at \
-                most 64 KiB; --no-result only waits for the end";
+                most 64 KiB; `queue wait --no-result` only waits for the end";
             ("done", CORRUPT, why.to_owned())
         }
         JobOutcome::Dead(error) => (

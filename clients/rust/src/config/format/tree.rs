@@ -6,7 +6,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 
 use super::{FILE_BYTES_MAX, FormatError, Parsed, VALUES_MAX, too_many_values};
-use crate::config::{Entries, entries::EMPTY_LIST};
+use crate::config::Entries;
 
 /// The maximum nesting depth, which bounds recursion.
 const DEPTH_MAX: usize = 64;
@@ -94,15 +94,17 @@ impl<'a> Walk<'a> {
         check_depth(depth, line)?;
         self.spend(key.len(), line)?;
         let below = |name: &[u8]| Bytes::from([&key[..], b"/", name].concat());
-        if matches!(self.tree.get(id), Node::List(_)) {
+        // `admins:` is what remains of a YAML list once its last item is deleted.
+        let node = self.tree.get(id);
+        if matches!(node, Node::List(_)) || matches!(node, Node::Text(text) if text.is_empty()) {
             self.lists.insert(key.clone());
         }
-        match self.tree.get(id) {
+        match node {
             Node::Text(text) => {
                 self.spend(text.len(), line)?;
                 self.parsed.add(key, text.clone(), line)
             }
-            Node::List(items) if items.is_empty() => self.parsed.add(key, EMPTY_LIST.into(), line),
+            Node::List(items) if items.is_empty() => self.parsed.add(key, "[]".into(), line),
             Node::List(items) => items.iter().enumerate().try_for_each(|(index, item)| {
                 let key = below(index.to_string().as_bytes());
                 self.visit(key, *item, self.tree.0[*item].1, depth + 1)
