@@ -103,6 +103,7 @@ def echoing(kind: object, app: App | None = None, **options: Any) -> Any:
         (Stamped, Stamped(), "str arrives changed"),
         (Order, Order(coupon="free"), "str arrives changed"),
         (Order, Order(coupon="", extra={"id": ID}), "UUID arrives as str"),
+        (dict[str, int], {7: 100}, "int arrives changed"),
         (Any, {7: 100}, f"int arrives as str, {UNTYPED}"),
         (Any, [(1, 2)], f"tuple arrives as list, {UNTYPED}"),
         (object, {1, 2}, "set"),

@@ -33,7 +33,7 @@ from ._records import Result
 from ._running import run_job, run_task
 
 # How often a task runs again, beyond its attempts, because its worker was lost.
-LOST_ATTEMPTS = 2
+LOST_ATTEMPTS = 4
 
 # Django creates a backend for each thread and each asynchronous request.
 _clients: dict[str, Client] = {}

@@ -24,7 +24,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 # A failing run blocks the later ones, for half a day with a queue's default.
-PERIODIC_ATTEMPTS = 3
+PERIODIC_ATTEMPTS = 5
 
 
 @dataclass(frozen=True)
@@ -88,7 +88,7 @@ class App:
 
         With `cron` (in `zone`, or UTC) or `every`, it also runs periodically, once for all workers.
         A run is skipped while the previous one is unfinished, unless `key` is None. Runs have
-        three attempts by default.
+        five attempts by default.
         """
         if function is None:
             return functools.partial(self._register, **options)

@@ -85,9 +85,10 @@ def _own_damage(sent: object, received: object, kind: types.Type) -> str | None:
         return "two keys of a mapping arrive as one" if has_merged else None
     if isinstance(received, list | tuple | Set):
         return None
-    are_numbers = isinstance(sent, int | float) and isinstance(received, int | float)
+    # A number becomes a string if it is a key.
+    is_number = isinstance(sent, int | float) and isinstance(received, int | float | str)
     is_changed = type(sent) is type(received) and repr(sent) != repr(received)
-    if received is None or are_numbers or is_changed:
+    if received is None or is_number or is_changed:
         return f"a value of type {name} arrives changed"
     return None
 
