@@ -100,8 +100,8 @@ fn current((stopped, cause): &Restriction, status: &Status) -> SpaceNotice {
 fn discarding(cause: &Cause, status: &Status) -> SpaceNotice {
     SpaceNotice {
         kind: "results".to_owned(),
-        summary: "for lack of space, schedules skip their runs while their queue is full, and results, progress and error texts may be dropped".to_owned(),
-        remedy: "once there is room, make up for a run with `conclave queue run-schedule`".to_owned(),
+        summary: "for lack of space, the runs of schedules are delayed or skipped while their queue is full, and results, progress and error texts may be dropped".to_owned(),
+        remedy: "once there is room, make up for a skipped run with `conclave queue run-schedule`".to_owned(),
         ..current(&(Stopped::Jobs, cause.clone()), status)
     }
 }
