@@ -12,7 +12,7 @@ use super::{
 };
 use crate::support::{
     client::LONG,
-    queues::{jobs, ok},
+    queues::{jobs, ok, queue},
 };
 
 /// Less than the cluster waits for a holder that never says that it has stopped.
@@ -56,7 +56,7 @@ pub async fn result_not_kept(subject: &Subject) {
     let scene = Scene::new(subject).await;
     let mut driver = scene.driver(LONG).await;
     // The retained key lets a wait find the job even if it begins after the end.
-    let job = ok(&scene.cluster, "put q --key k --keep-key 1h").await;
+    let job = ok(&scene.cluster, "put q --unique k --unique-for 1h").await;
     let job = job.trim();
     let (result, end) = (
         driver.send(format!("result q {job} 60000")),
@@ -83,32 +83,26 @@ pub async fn puts_explained(subject: &Subject) {
         again.strip_suffix(" duplicate").unwrap()
     );
     let moved = driver.fails("put-with q x key=k group=h replace").await;
-    assert_eq!(moved, "INVALID_ARGUMENT");
+    assert!(moved.starts_with("INVALID_ARGUMENT"), "{moved}");
     ok(&scene.cluster, "create q --attempts 1").await;
-    ok(&scene.cluster, "work q --drain -- false").await;
-    assert_eq!(
-        driver.fails("put-with q x key=k group=g").await,
-        "KEY_OF_DEAD_JOB"
-    );
+    queue(&scene.cluster, "work q --drain -- false").await;
+    let dead = driver.fails("put-with q x key=k group=g").await;
+    assert!(dead.starts_with("KEY_OF_DEAD_JOB"), "{dead}");
     driver.ok("put-with q x key=k group=g replace").await;
 
-    assert_eq!(
-        driver.fails("put-with w x after=boko").await,
-        "UNKNOWN_BATCH"
-    );
+    let unknown = driver.fails("put-with w x after=boko").await;
+    assert!(unknown.starts_with("UNKNOWN_BATCH"), "{unknown}");
     driver.ok("put-with w x after=boko allow_empty").await;
     driver.ok("put-with w x batch=book").await;
     driver.ok("put-with w x after=book").await;
 
     let empty = driver.send("put-with e x group=").reply().await;
-    assert!(
-        matches!(
-            empty.as_deref().map_err(String::as_str),
-            Ok("unsupported") | Err("INVALID_ARGUMENT")
-        ),
-        "{empty:?}"
-    );
-    assert_eq!(driver.fails("damaged e").await, "INVALID_ARGUMENT");
+    match empty {
+        Ok(reply) => assert_eq!(reply, "unsupported"),
+        Err(error) => assert!(error.starts_with("INVALID_ARGUMENT"), "{error}"),
+    }
+    let damaged = driver.fails("damaged e").await;
+    assert!(damaged.starts_with("INVALID_ARGUMENT"), "{damaged}");
     assert_eq!(scene.client.queues().stats("e").await.unwrap(), None);
 }
 

@@ -171,11 +171,7 @@ async fn all_languages_lose_no_job_and_make_no_stale_write() {
         backoff_ms_max: Some(1_000),
         ..QueuePolicy::default()
     };
-    run.client
-        .queues()
-        .configure("in", policy)
-        .await
-        .unwrap();
+    run.client.queues().configure("in", policy).await.unwrap();
     let ((), writes) = tokio::join!(
         run.disturb(&mut cluster, &session, &programs, jobs),
         join_all(programs.iter().map(|program| run.contend(program))),

@@ -15,7 +15,7 @@
 //! - If a holder with a lock-delay is lost, its key stays, bound to no session, until the delay
 //!   ends. Meanwhile there is no holder and all contenders wait, including etcd clients.
 //!   Overwriting the key ends the delay and queues a new contender, so the lost token is never
-//!   reused. A holder that is forced out [leaves such a delay](super::stopping) in any case.
+//!   reused. A holder that is forced out leaves such a delay in any case.
 //! - A minimum hold is the lock-delay `N/~at-least`. It is created with the holder's key, and sorts
 //!   directly behind it, so it blocks the lock however the grant ends.
 //! - Core runs a command with a request ID once and responds to its duplicates. An acquire that is

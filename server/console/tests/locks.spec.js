@@ -19,7 +19,9 @@ test("a lock shows its holder and waiters in order, and is released with a reaso
   await ui.page.keyboard.press("Escape");
   await ui.act("Force release deploy", "Take deploy from ann", { Reason: "it is stuck" });
   await expect(ui.card("Holders").locator(".badge")).toContainText("delay");
-  await expect(cluster.call("v1/lock/release", { name: "deploy", session_id: ann, token })).rejects.toThrow("it is stuck");
+  await expect(cluster.call("v1/lock/release", { name: "deploy", session_id: ann, token })).rejects.toThrow(
+    "it is stuck",
+  );
   await expect(ui.row("Force release")).toContainText("eve");
 });
 

@@ -32,7 +32,8 @@ async fn a_result_that_was_not_kept_is_no_empty_result() {
         }
         ok(&cluster, "work q --drain -- echo 42").await;
     };
-    let (result, waited, ()) = soon(async { tokio::join!(job.result(), job.wait(), work) }).await;
+    let all = Box::pin(async { tokio::join!(job.result(), job.wait(), work) });
+    let (result, waited, ()) = soon(all).await;
     assert_eq!(result.unwrap(), JobOutcome::ResultDropped);
     waited.unwrap();
     let (strict, lenient) = (strict.ended().await, lenient.ended().await);

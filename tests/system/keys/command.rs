@@ -165,7 +165,9 @@ async fn kv_txn_runs_the_then_or_the_else_branch() {
         let taken = shell.json(&take).await;
         assert_eq!(taken["succeeded"], true);
         assert_eq!(taken["results"][0]["put"]["previous"], Value::Null);
-        let rejected = shell.json(&[&take[..], &["--conflict-exit-code=0"]].concat()).await;
+        let rejected = shell
+            .json(&[&take[..], &["--conflict-exit-code=0"]].concat())
+            .await;
         assert_eq!(rejected["succeeded"], false);
         assert_eq!(
             rejected["results"][0]["get"]["kvs"][0]["value"],

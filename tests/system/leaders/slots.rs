@@ -239,14 +239,11 @@ async fn work_that_fails_or_loses_its_slot_starts_again_once_it_has_ended() {
         .await
         .unwrap();
     soon(third.lost()).await;
-    let owner = eventually("a new grant", || async {
-        client.leader("shards/0").await.unwrap()
-    });
-    let owner = owner.await;
+    assert_eq!(client.leader("shards/0").await.unwrap(), None);
     assert!(calls.is_empty());
     end.send(Ok(())).unwrap();
     let (fourth, end) = soon(calls.recv()).await.unwrap();
-    assert!(fourth.term() >= owner.term);
+    assert!(fourth.term() > third.term());
 
     stop.send(()).unwrap();
     soon(fourth.stepping_down()).await;

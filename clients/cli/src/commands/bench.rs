@@ -39,7 +39,7 @@ pub(crate) async fn run(args: BenchArgs, global: Global) -> Result<u8, Failure> 
         BenchCommand::Kv(load) => kv::run(load, global).await,
         BenchCommand::Queue(load) => match load.workers {
             Some(workers) => workers::run(load, workers, global).await,
-            None => queue::run(load, global).await,
+            None => Box::pin(queue::run(load, global)).await,
         },
         BenchCommand::Tso(load) => tso::run(load, global).await,
         BenchCommand::Sessions(load) => sessions::run(load, global).await,

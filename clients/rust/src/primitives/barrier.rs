@@ -11,7 +11,9 @@ use crate::{
     client::Client,
     error::Error,
     queue::stop,
-    session::{Session, idempotent::execute_and_wait, renewals::Renewable as _, window::log_if_lasting},
+    session::{
+        Session, idempotent::execute_and_wait, renewals::Renewable as _, window::log_if_lasting,
+    },
     transport::{
         CALL_TIMEOUT, LIST_TIMEOUT, RESPONSE_BYTES_MAX, impl_with_header, multiplexer::named_calls,
         pages,

@@ -444,7 +444,9 @@ impl Claim {
             Ok(ms) => report(*ms),
             Err(error) => self.nacked(error.to_string()).into(),
         };
-        self.give_back(finish).await.and(delay_ms.map(drop))
+        self.give_back(finish)
+            .await
+            .and_then(|()| delay_ms.map(drop))
     }
 
     /// Ends the claim with a report that leaves the job unfinished, and saves its progress.

@@ -60,7 +60,7 @@ impl NewJob {
     }
 
     fn named(&mut self, option: &'static str, name: String) -> String {
-        self.unnamed = self.unnamed.or(name.is_empty().then_some(option));
+        self.unnamed = self.unnamed.or_else(|| name.is_empty().then_some(option));
         name
     }
 

@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(decode::<Option<Mail>>(body).err(), unknown);
         assert_eq!(decode::<Wrapped>(body).err(), unknown);
         assert_eq!(decode::<Option<Strict>>(body).err(), unknown);
-        assert!(decode::<serde::de::IgnoredAny>(body).is_ok());
+        assert!(decode::<IgnoredAny>(body).is_ok());
         assert_eq!(decode::<()>(body).err(), unknown);
         assert_eq!(decode::<Strict>(body).err(), unknown);
         let nested = decode::<Strict>(r#"{"task":"a","args":{"inner":{"cc":1}}}"#);

@@ -77,7 +77,7 @@ fn batch_info(index: &Index, view: View<'_>, name: &str) -> Option<BatchInfo> {
     let finished = view.records.get(&stored::finished_batch_key(name));
     let finished = finished.and_then(|it| stored::finished_batch(it).batch);
     let no_jobs = BatchSeries::default();
-    let batch = batch.or(finished.map(|_| &no_jobs))?;
+    let batch = batch.or_else(|| finished.map(|_| &no_jobs))?;
     let record = view.records.get(&stored::batch_key(name));
     let record = record.map(stored::batch).or(finished).unwrap_or_default();
     Some(BatchInfo {

@@ -175,7 +175,10 @@ impl<'a> Parser<'a> {
         // The span of a list's item is at the end of its line, and that of a map's value at the colon.
         let line = (after.is_empty() || after.starts_with(['\r', '\n']))
             .then(|| before.rsplit('\n').next()?.trim_start().strip_prefix('-'));
-        let rest = line.flatten().or(after.strip_prefix(':')).unwrap_or(after);
+        let rest = line
+            .flatten()
+            .or_else(|| after.strip_prefix(':'))
+            .unwrap_or(after);
         let comment = rest.trim_start_matches([' ', '\t', '-']).strip_prefix('#');
         comment.is_some_and(|it| it.starts_with(|first: char| !first.is_whitespace()))
     }

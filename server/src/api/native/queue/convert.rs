@@ -305,7 +305,7 @@ fn rate_period(rate_max: Option<u32>, period_ms: Option<u64>) -> Result<Option<u
         let long = "rate_period_ms: must be at most one year";
         return Err(Invalid::Argument(long));
     }
-    Ok(period_ms.or(rate_max.map(|_| 0)))
+    Ok(period_ms.or_else(|| rate_max.map(|_| 0)))
 }
 
 fn as_group_rate(rate: internal::GroupRate) -> v1::GroupRate {
