@@ -137,7 +137,9 @@ fn assert_contains(now: &Value, recorded: &Value, path: &str) {
     match recorded {
         Value::Object(fields) => {
             for (name, recorded) in fields {
-                if !TIMES.contains(&name.as_str()) {
+                // Halting is the default since apply version 11, for jobs that are enqueued from then on.
+                let was_default = name == "halt_on_dead" && recorded == false;
+                if !TIMES.contains(&name.as_str()) && !was_default {
                     assert_contains(&now[name], recorded, &format!("{path}.{name}"));
                 }
             }
