@@ -786,17 +786,17 @@ async fn a_worker_stream_stays_within_the_limit_of_its_suspects_even_after_it_re
 }
 
 #[tokio::test]
-async fn a_first_attempt_makes_no_suspect() {
+async fn a_first_loss_makes_a_suspect_of_a_job_with_one_attempt_left() {
     let (_node, client) = Node::with_client().await;
     let mut producer = Worker::new(&client).await;
     let limited = |attempts_max| v1::NewJob {
         attempts_max,
         ..job("crash", b"x")
     };
-    for end in [End::WorkerLost, End::Failed] {
+    for (end, is_suspect) in [(End::WorkerLost, true), (End::Failed, false)] {
         producer.put(vec![limited(2)]).await.unwrap();
         assert_eq!(attempt(&client, end).await, (1, false, false));
-        assert_eq!(attempt(&client, End::Failed).await, (2, false, true));
+        assert_eq!(attempt(&client, End::Failed).await, (2, is_suspect, true));
     }
 
     let numbers = producer.put(vec![limited(1)]).await.unwrap();
