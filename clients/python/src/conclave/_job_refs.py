@@ -18,7 +18,6 @@ from ._clock import now
 from ._engine import Remote, brief, remote, writing
 from ._groups import GroupInfo
 from ._job_state import no_result, state_of
-from ._stopped_waits import until_stopped
 from ._transport import SILENCE_MAX
 from ._wire import Json, Seconds, decode, millis, seconds
 from .errors import Error, PermissionDenied, WaitTimeout
@@ -69,6 +68,7 @@ class JobRef(Remote):
         super().__init__(queue._source)
         self._queue, self._may_be_own = queue, may_be_own
         self.number = operator.index(number)
+        self._is_own = False
 
     @brief
     async def status(self) -> JobStatus | None:
@@ -117,15 +117,9 @@ class JobRef(Remote):
     async def _wait(self, wait: Seconds | None, option: str) -> Json:
         """The cluster's response once the job is done."""
         millis(wait, option)
-        limit, began = seconds(wait), now()
-        # As in the wait itself, an outage ends this call only once `wait` has passed.
-        patience = math.inf if limit is None else max(limit, self._engine.settings.timeout)
-        showing = self._show(patience)
-        if not await (showing if limit == 0 else until_stopped(showing)):
-            raise no_result(self.number, "NOT_FOUND")
-        # Not zero, since a mere try does not take turns with the other waits.
-        left = limit and max(limit - (now() - began), 0.001)
-        job = await self._engine.waits.run(self._call_wait, left, subject=f"job {self.number}")
+        job = await self._engine.waits.run(
+            self._call_wait, seconds(wait), subject=f"job {self.number}"
+        )
         if job["outcome"] != "DONE":
             raise no_result(self.number, job["outcome"], job["error"])
         return job
@@ -139,6 +133,10 @@ class JobRef(Remote):
 
         while True:
             retry_timeout = max(end - now(), 0) + transport.settings.timeout
+            # The lookup takes its turn with the wait, so that thousands keep their deadlines.
+            self._is_own = self._is_own or bool(await self._show(retry_timeout))
+            if not self._is_own:
+                raise no_result(self.number, "NOT_FOUND")
             path = "/v1/queue/wait"
             job = await transport.call(path, request, waits=wait != 0, retry_timeout=retry_timeout)
             if job["outcome"] != "PENDING":
