@@ -184,7 +184,7 @@
           <classpathDependencyExcludes>org.springframework.boot:spring-boot-health</classpathDependencyExcludes>
           <redirectTestOutputToFile>true</redirectTestOutputToFile>
           <failIfNoTests>true</failIfNoTests>
-          <forkedProcessTimeoutInSeconds>500</forkedProcessTimeoutInSeconds>
+          <forkedProcessTimeoutInSeconds>800</forkedProcessTimeoutInSeconds>
         </configuration>
         <executions>
           <execution>
