@@ -251,8 +251,8 @@ plants! {
     FreeAPlaceAtOnce "free-a-place-at-once" 1,
     IgnoreAStoppedWorker "ignore-a-stopped-worker" 1,
     GrantAForcedLockAtOnce "grant-a-forced-lock-at-once" 1,
-    RestartAFinishedBatch "restart-a-finished-batch" 1,
-    RunAWaiterWithoutItsJobs "run-a-waiter-without-its-jobs" 1,
+    RestartAFinishedBatch "restart-a-finished-batch" 3,
+    RunAWaiterWithoutItsJobs "run-a-waiter-without-its-jobs" 3,
     NeverHaltByDefault "never-halt-by-default" 1,
     DropARunWithoutRoom "drop-a-run-without-room" 1,
 }
