@@ -1,5 +1,5 @@
 /** @internal The longest delay, which is 20 years. A Unix time is more than twice as long. */
-export const DELAY_MAX = 20 * 365 * 86_400_000;
+export const DELAY_MAX = 20 * 366 * 86_400_000;
 
 // A minifier renames classes.
 const NAMES = new Map<unknown, string>();

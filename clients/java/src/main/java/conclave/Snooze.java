@@ -10,7 +10,7 @@ public final class Snooze extends RuntimeException {
   private static final long GROUP_MIN = 1_000, GROUP_MAX = 24 * 3_600_000;
 
   /** More is probably a Unix time. */
-  private static final Duration DELAY_MAX = Duration.ofDays(20 * 365 + 5);
+  private static final Duration DELAY_MAX = Duration.ofDays(20 * 366);
 
   final long millis;
   final boolean isForGroup;
