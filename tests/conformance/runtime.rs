@@ -1,8 +1,8 @@
 //! What a client must do whatever the habits of its language's runtime are.
 
 use conclave_client::{JobOutcome, NewJob, QueueSettings};
-use conclave_testkit::{TIMEOUT, eventually};
-use tokio::{task::JoinSet, time::timeout};
+use conclave_testkit::eventually;
+use tokio::task::JoinSet;
 
 use super::{
     rules::allow_one_attempt,
@@ -76,14 +76,14 @@ pub async fn many_results(subject: &Subject) {
     let job = || NewJob::new("").keep_result(LONG);
     let mut waits = JoinSet::new();
     for _ in 0..3 {
-        let put = scene.session.queue("q").put_all(vec![job(); 1_000]).await;
+        let put = scene.session.queue("q").put_all(vec![job(); 700]).await;
         for job in put.unwrap() {
-            waits.spawn(driver.send(format!("result q {} 4000", job.number)).reply());
+            waits.spawn(driver.send(format!("result q {} 5000", job.number)).reply());
         }
     }
-    // Far above the deadline, but less than a client takes that starts it only when a wait is sent.
-    let replies = timeout(TIMEOUT, waits.join_all()).await;
-    for reply in replies.expect("the deadlines hold") {
+    // A client that starts the deadline only when it sends a wait needs 17 rounds of 128, and a reply
+    // may take only 12 times the deadline.
+    for reply in waits.join_all().await {
         assert_eq!(reply, Err("WAIT_TIMEOUT".to_owned()));
     }
 }
