@@ -48,7 +48,7 @@ JOBS: list[dict[str, Any]] = [
     {"priority": -(2**31), "attempts": 2**31 - 1, "attempt_timeout": 2.007, "keep_result": CENTURY},
     {"body": "é" * (1 << 19), "key": "é" * 512, "headers": {"a": "x" * 16_338}},
     dict.fromkeys(["group", "key", "batch"])
-    | {"after": [], "delay": 0, "replace": False, "keep_key": 9},
+    | {"after": [], "delay": 0, "replace": False, "keep_key": 0},
     {"due": DUE, "group": Group.FIRST},
     {"delay": 86_400},
     {"body": "first", "key": "kept", "keep_key": 7200},
@@ -64,7 +64,7 @@ const jobs = [
   {{ body: text, group: text, key: text, headers: {{ [text]: text, "": "", unset: undefined }} }},
   {{ priority: -(2 ** 31), attempts: 2 ** 31 - 1, attemptTimeoutMs: 2007, keepResultMs: century }},
   {{ body: large, key: "é".repeat(512), headers: {{ a: "x".repeat(16338) }} }},
-  {{ group: null, key: null, batch: null, after: [], delayMs: 0, replace: false, keepKeyMs: 9000 }},
+  {{ group: null, key: null, batch: null, after: [], delayMs: 0, replace: false, keepKeyMs: 0 }},
   {{ due: new Date("{DUE.isoformat()}"), group: {{ toJSON: () => "first" }}, headers: null }},
   {{ delayMs: 86_400_000 }},
   {{ body: "first", key: "kept", keepKeyMs: 7_200_000 }},

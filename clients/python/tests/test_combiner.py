@@ -95,7 +95,7 @@ def test_puts_without_a_response_apply_once(proxy: Proxy, crowd: Crowd, fault: s
 
 @pytest.mark.parametrize(
     ("options", "kind"),
-    [({"attempts": -1}, conclave.InvalidArgument), ({"headers": {"a": b"not text"}}, TypeError)],
+    [({"attempts": 2**32}, conclave.InvalidArgument), ({"headers": {"a": b"not text"}}, TypeError)],
 )
 def test_a_bad_job_fails_alone(crowd: Crowd, options: Any, kind: type[Exception]) -> None:
     good, bad = crowd.board(partial(crowd.queue.put, "a"), partial(crowd.queue.put, "b", **options))

@@ -199,6 +199,24 @@ def test_a_task_follows_its_transaction(project: Project) -> None:
     assert project.shell(f"print(backend.get_result({waiting!r}).status)") == "SUCCESSFUL"
 
 
+def test_a_transaction_without_atomic_is_refused(project: Project) -> None:
+    project.shell(f"""
+        from django.db import connection, transaction
+        refusal = lambda: raises(transaction.TransactionManagementError, describe.enqueue)
+        transaction.set_autocommit(False)
+        assert "autocommit" in refusal()
+        with transaction.atomic():
+            describe.enqueue()
+        transaction.commit()
+        transaction.set_autocommit(True)
+        connection.close()
+        connection.settings_dict["AUTOCOMMIT"] = False
+        with transaction.atomic():
+            assert refusal()
+        assert backend.client.queue({project.queue!r}).stats().ready == 1
+    """)
+
+
 def test_a_test_case_has_pending_tasks(project: Project) -> None:
     project.run_tests(
         TEST

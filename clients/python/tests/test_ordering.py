@@ -142,7 +142,7 @@ def test_only_small_independent_jobs_share_a_request(client: Client, name: str) 
 
 def test_default_options_are_no_options(client: Client, name: str) -> None:
     queue = client.queue(name)
-    queue.put("x", batch=None, after=[], even_if_failed=False, replace=False, attempts=0)
+    queue.put("x", batch=None, after=[], even_if_failed=False, replace=False, keep_key=0)
     assert [job.batch for job in queue.take(wait=0)] == [""]
 
 

@@ -63,6 +63,16 @@ class Row(TypedDict):
     value: Any
 
 
+class Net(TypedDict):
+    net: int
+
+
+@dataclass
+class Gross:
+    net: int
+    vat: int
+
+
 class Pair(NamedTuple):
     id: UUID
     value: Any
@@ -74,6 +84,15 @@ class Cat(msgspec.Struct, tag=True):
 
 class Dog(msgspec.Struct, tag=True):
     value: Any
+
+
+class Line(msgspec.Struct, rename="camel"):
+    net_cents: int = 0
+
+
+class Invoice(pydantic.BaseModel):
+    due_days: int = pydantic.Field(0, alias="dueDays")
+    payment: Payment | None = None
 
 
 ID = UUID(int=1)
@@ -117,6 +136,14 @@ def echoing(kind: object, app: App | None = None, **options: Any) -> Any:
         (Row, {"id": ID, "value": ID}, "UUID arrives as str"),
         (Pair, Pair(ID, ID), "UUID arrives as str"),
         (Cat | Dog, Dog(ID), "UUID arrives as str"),
+        (Row, {"id": ID, "value": 1, "vat": 19}, "without its field 'vat'"),
+        (list[Row] | None, [{"vat": 19, "id": ID, "value": 1}], "without its field 'vat'"),
+        (Payment, {"cents": 1, "vta": 19}, "dict arrives as Payment, without its field 'vta'"),
+        (Line, {"net_cents": 1}, "without its field 'net_cents'"),
+        (Invoice, {"due_days": 1}, "without its field 'due_days'"),
+        (Invoice, {"dueDays": 1, "vta": 19}, "without its field 'vta'"),
+        (Invoice, {"payment": {"cents": 1, "vta": 19}}, "without its field 'vta'"),
+        (Net, Gross(100, 19), "Gross arrives as dict, without its field 'vat'"),
     ],
 )
 def test_an_argument_that_would_change_is_rejected(
@@ -146,6 +173,10 @@ def test_an_argument_that_would_change_is_rejected(
         (Row, {"value": 1, "id": str(ID)}),
         (Pair, (str(ID), 1)),
         (Cat | Dog, Cat(str(ID))),  # type: ignore[arg-type]
+        (Cat | Dog, {"type": "Cat", "value": ID}),
+        (Line, {"netCents": 1}),
+        (Invoice, {"dueDays": 1, "payment": {"cents": 1}}),
+        (pydantic.RootModel[dict[str, int]], {"a": 1, "b": 2}),
         (None, None),
     ],
 )
@@ -172,10 +203,15 @@ def test_a_result_that_would_change_is_dropped(cluster: Cluster, name: str) -> N
     def prices() -> Any:
         return {7: 100}
 
-    dropped, changed = refund.enqueue(), prices.enqueue()
+    @app.task
+    def line() -> Net:
+        return {"net": 100, "vat": 19}  # type: ignore[typeddict-unknown-key]
+
+    dropped, changed = (refund.enqueue(), line.enqueue()), prices.enqueue()
     app.work(drain=True)
-    with pytest.raises(JobFailed, match="its result was dropped"):
-        dropped.get(0)
+    for result in dropped:
+        with pytest.raises(JobFailed, match="its result was dropped"):
+            result.get(0)
     assert changed.get(0) == {"7": 100}
     app.close()
 

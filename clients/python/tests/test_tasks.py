@@ -573,3 +573,92 @@ asyncio.run(main())
 
 def test_a_blocked_loop_keeps_its_signal(cluster: Cluster, name: str) -> None:
     assert run(cluster, BLOCKED, name) == "stopped"
+
+
+@pytest.mark.parametrize("replace", [False, True])
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_key_of_another_task_is_rejected(
+    app: App, name: str, replace: bool, is_async: bool
+) -> None:
+    @app.task(queue=name, key="k", keep_key=600, replace=replace)
+    def mail(to: str) -> str:
+        return to[:3]
+
+    @app.task(queue=name, key="k", replace=replace)
+    def charge() -> None: ...
+
+    def check_rejected() -> None:
+        with pytest.raises(InvalidArgument, match=f"'charge'.*'k' belongs to job {first.number}"):
+            asyncio.run(charge.aenqueue()) if is_async else charge.enqueue()
+
+    first = mail.enqueue("ann" * 5000)
+    assert mail.enqueue("bob" * 5000).duplicate
+    check_rejected()
+    assert drain(app).completed == 1
+    assert first.get(0) == ("bob" if replace else "ann")
+    if not replace:
+        check_rejected()
+
+
+def test_keep_key_needs_a_key_only_at_the_enqueue(app: App, name: str) -> None:
+    @app.task(queue=name, keep_key=600)
+    def mail() -> None: ...
+
+    mail.using(delay=1).using(key="k").enqueue()
+    with pytest.raises(InvalidArgument, match="keep_key needs a key"):
+        mail.enqueue()
+    with app.inline(), pytest.raises(InvalidArgument, match="keep_key needs a key"):
+        mail.enqueue()
+
+
+@pytest.mark.parametrize(
+    ("option", "value", "error", "message"),
+    [
+        ("attempts", 0, InvalidArgument, "attempts must be at least 1"),
+        ("group", 17, InvalidArgument, "group must be a string, not int"),
+        ("key", 17, InvalidArgument, "key must be a string, not int"),
+        ("after", [17], InvalidArgument, "after must be a string, not int"),
+        ("after", object(), TypeError, "after takes the names of batches, not object"),
+    ],
+)
+def test_a_wrong_option_is_named(
+    app: App, option: str, value: object, error: type[Exception], message: str
+) -> None:
+    options: dict[str, Any] = {option: value}
+    with pytest.raises(error, match=message):
+        app.task(name="mail")(lambda: None).using(**options)
+
+
+def test_a_timeout_is_logged_as_one(app: App, name: str, caplog: pytest.LogCaptureFixture) -> None:
+    @app.task(queue=name, attempts=1, attempt_timeout=1)
+    async def hang() -> None:
+        await asyncio.sleep(WAIT)
+
+    hang.enqueue()
+    app.work(drain=True)
+    assert "attempt 1> has timed out" in caplog.text
+
+
+def test_a_drain_reports_a_dropped_result_and_a_dead_waiter(app: App, name: str) -> None:
+    @app.task(queue=name)
+    def total() -> Any:
+        return Decimal(1)
+
+    total.enqueue()
+    total.using(keep_result=0).enqueue()
+    member, waiter = total.using(batch=name).enqueue(), total.using(after=name).enqueue()
+    member.cancel()
+    drained = drain(app)
+    assert (drained.completed, drained.failed) == (2, 0)
+    dropped, dead = map(str, drained.errors)
+    assert "was dropped" in dropped
+    assert f"job {waiter.number} is dead without having run" in dead
+
+
+def test_a_drain_checks_schedules_and_installs_none(app: App, cluster: Cluster, name: str) -> None:
+    app.task(name="good", queue=name, cron="0 3 * * *")(lambda: None)
+    assert drain(app).completed == 0
+    assert name not in str(post(cluster.endpoints[0], "/v1/queue/list_schedules"))
+    app.task(name="bad", queue=name, cron="0 33 * * *")(lambda: None)
+    with pytest.raises(InvalidArgument, match="of task 'bad'"):
+        drain(app)

@@ -47,6 +47,8 @@ def drain(
     Handlers run on the calling thread. What is no `Exception` in a blocking one, such as Ctrl-C,
     `pytest.fail` or pytest's timeout, ends the drain and is raised.
 
+    An app's schedules are not installed, but an invalid one raises `InvalidArgument`.
+
     A group's pause, as after `Snooze(60, group=True)`, is skipped like a delay. Jobs remain if they
     are blocked, if their queue or group is paused until a resume, or if a rate or concurrency
     withholds them for 2 seconds. Raises `RuntimeError` rather than exceed `max_attempts` in all.
@@ -97,7 +99,7 @@ async def _drain(
     caller: CallerThread | None,
 ) -> Drained:
     blocking: BlockingHandlers = caller.handlers if caller else ThreadHandlers
-    put_pending = None
+    put_pending = check = None
     with no_deadline():
         if isinstance(source, _blocking.Queue | Queue) and handler is not None and queues is None:
             served, handlers = _of_queue(source, handler, blocking)
@@ -106,7 +108,7 @@ async def _drain(
             served = list(map(workload.client.queue, dict.fromkeys(workload.queues)))
             handlers = partial(workload.handlers, blocking)
             outbox = workload.outbox if outbox is None else outbox
-            put_pending = workload.put_pending
+            put_pending, check = workload.put_pending, workload.check
         else:
             raise TypeError("give a queue and its handler, or an app and optionally its queues")
         if not served:
@@ -118,6 +120,8 @@ async def _drain(
             relays.append(partial(on_django_thread, put_pending, caller))
         if not allow_real_cluster:
             await check_drainable(served[0]._engine)
+        if check:
+            await check()
         return await Drain(served, max_attempts).run(handlers, relays)
 
 

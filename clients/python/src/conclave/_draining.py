@@ -17,7 +17,7 @@ from ._queues import Queue
 from ._searches import Search
 from ._wire import Json
 from ._worker import GRACE, Worker
-from .errors import Error
+from .errors import Error, JobFailed
 
 # How long to wait for a ready job that a rate or a limit on concurrency withholds.
 PATIENCE = 2.0
@@ -31,7 +31,11 @@ class Drained:
     failed: int
     """Failed attempts, whether or not their jobs completed later."""
     errors: list[BaseException]
-    """What the handlers raised, in order, and an `Error` for each attempt that failed otherwise."""
+    """What the handlers raised, in order, and an `Error` for each attempt that failed otherwise.
+
+    It also has a `JobFailed` for a dropped result that should have been kept, and for each job that
+    is dead without having run, such as the waiter of a cancelled batch.
+    """
     remaining: int
     """Unfinished jobs that could not run, such as blocked ones. Dead jobs do not count."""
 
@@ -72,7 +76,7 @@ class Drain:
         return Drained(
             completed=sum(job._is_completed for job in self._attempts),
             failed=sum(map(_has_failed, self._attempts)),
-            errors=self._errors(),
+            errors=self._errors() + await self._never_run(),
             remaining=sum(
                 it.ready + it.delayed + it.blocked + it.claimed + it.retrying for it in stats
             ),
@@ -100,10 +104,15 @@ class Drain:
         await worker.run_for_task(on_cancel=worker.interrupt)
 
     def _errors(self) -> list[BaseException]:
+        errors = (self._raised.get(job, _error_of(job)) for job in self._attempts)
+        return [it for it in errors if it is not None]
+
+    async def _never_run(self) -> list[BaseException]:
         return [
-            self._raised.get(job, Error(job._failure or f"{job!r} timed out or was cancelled"))
-            for job in self._attempts
-            if job in self._raised or _has_failed(job)
+            JobFailed(f"job {job.number} is dead without having run: {job.error}", "DEAD")
+            for queue in self._queues
+            for job in await queue.find(dead_only=True)
+            if not job.attempts
         ]
 
     async def _take(self) -> list[Job]:
@@ -190,6 +199,15 @@ def _has_skippable_delay(job: Json) -> bool:
     group = job.get("group_info") or {}
     is_stopped = group.get("paused") and group.get("left_ms") is None
     return job["status"] in ("DELAYED", "RETRYING") and not is_stopped
+
+
+def _error_of(job: Job) -> Error | None:
+    if _has_failed(job):
+        return Error(job._failure or f"{job!r} timed out or was cancelled")
+    if job._is_completed and job._is_result_dropped and int(job._taken["job"]["result_kept_ms"]):
+        cause = "it is too large or would not survive JSON"
+        return JobFailed(f"the result of {job!r} was dropped, since {cause}", "RESULT_DROPPED")
+    return None
 
 
 def _has_failed(job: Job) -> bool:

@@ -99,6 +99,7 @@ class JobOptions(TypedDict, total=False):
     If a dead job holds it, the put fails with the reason `KEY_OF_DEAD_JOB` unless it has `replace`.
     """
     keep_key: Seconds
+    """How long the `key`, which it needs, stays taken after the job is done."""
     attempt_timeout: Seconds
     keep_result: Seconds
     """How long `Queue.result` can read the result; by default the queue's setting."""
@@ -122,10 +123,12 @@ class JobOptions(TypedDict, total=False):
     again however that claim ends. Not with another group than it has, and not with `after`.
     """
     attempts: int
-    """The limit of attempts; by default the queue's setting."""
+    """The limit of attempts, at least 1; by default the queue's setting."""
 
 
 def _name(option: str, name: str | None) -> str | None:
+    if not isinstance(name, str | None):
+        raise invalid(f"the job's {option} must be a string, not {type(name).__name__}")
     # The cluster would take an unset variable for a job without order, deduplication or batch.
     if name == "":
         raise invalid(f"the job's {option} is empty; for none, write {option}=None")
@@ -134,7 +137,17 @@ def _name(option: str, name: str | None) -> str | None:
 
 def _batches(after: str | Iterable[str] | None) -> list[str | None] | None:
     names = [after] if isinstance(after, str) else after or ()
+    if not isinstance(names, Iterable):
+        advice = "enqueue the jobs with batch=NAME, and this one with after=NAME"
+        raise TypeError(f"after takes the names of batches, not {type(after).__name__}; {advice}")
     return [_name("after", it) for it in names] or None
+
+
+def _attempts(limit: int | None) -> int | None:
+    # The cluster would take zero for the queue's setting.
+    if isinstance(limit, int) and limit < 1:
+        raise invalid("attempts must be at least 1, which means no retry; omit it for the default")
+    return limit
 
 
 # Each option's field and encoding. None is omitted.
@@ -153,7 +166,7 @@ _FIELDS: dict[str, tuple[str, Callable[[Any], object]]] = {
     "after": ("after", _batches),
     "even_if_failed": ("even_if_failed", lambda it: it or None),
     "replace": ("replace", lambda it: it or None),
-    "attempts": ("attempts_max", lambda it: it or None),
+    "attempts": ("attempts_max", _attempts),
 }
 
 
@@ -171,6 +184,8 @@ class NewJob:
             field, encode_value = _FIELDS[option]
             if (encoded := encode_value(value)) is not None:
                 self._encoded[field] = encoded
+        if self._encoded.get("key_kept_ms") and "key" not in self._encoded:
+            raise invalid("keep_key needs a key")
         if "after" in self._encoded and not allows_empty:
             self._encoded["reject_unknown_batches"] = True
 
@@ -256,7 +271,7 @@ class Job(Resource, JobFields):
         # For follow-up jobs. It becomes that of the attempt's span, if there is one.
         self._trace = trace_of(self.headers)
         self._failure: str | None = None
-        self._is_completed = False
+        self._is_completed = self._is_result_dropped = False
         # Set by a test's drain, since nothing else may keep a handler's exception.
         self._on_raised: Callable[[Job, BaseException], None] | None = None
         # Set by the worker that runs it, if there is one.
@@ -407,6 +422,7 @@ class Job(Resource, JobFields):
     ) -> None:
         if result is not None and len(result) > RESULT_BYTES_MAX:
             result = None
+        self._is_result_dropped = result is None
         report = {"claim": self._claim, "result": encode(result or b""), "dropped": result is None}
         body = present(results=[report], guard=encode_guard(guard))
         jobs = [job._encoded for job in then]

@@ -105,8 +105,7 @@ def _key_options(job: Json) -> Json:
         raise _rejected("replace must be True or False")
     if replace and not key:
         raise _rejected("replace needs a key")
-    # A put ignores keep_key without a key, but SQL would reject it.
-    kept = _seconds("keep_key", job.get("key_kept_ms", 0)) if key else 0
+    kept = _seconds("keep_key", job.get("key_kept_ms", 0))
     return {"unique": key, "unique_for": kept, "replace": replace}
 
 

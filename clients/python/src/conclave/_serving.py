@@ -25,6 +25,8 @@ class Workload:
     """Runs on the engine's loop before the first job, and is retried during an outage. A drain
     skips it.
     """
+    check: Callable[[], Awaitable[object]] | None = None
+    """Fails like `prepare`, but leaves nothing behind. Only a test's drain calls it."""
     outbox: object | None = None
     """The connection through which the application enqueues. Only a test's drain reads it."""
     put_pending: Callable[[], None] | None = None

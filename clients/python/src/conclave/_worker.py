@@ -241,7 +241,7 @@ class Worker:
         outcome.add_done_callback(self._made_room)
         # Not earlier, since neither the job nor its successor must start while it runs here.
         outcome.add_done_callback(lambda _: self._engine.cleanups.spawn(_release(job)))
-        log.warning("the handler of %s still runs, although it was cancelled", repr(job))
+        log.warning("the handler of %s still runs, although it %s", repr(job), _why_stopped(job))
         if len(self._stragglers) > STRAGGLERS_MAX:
             log.error("%d such handlers run, so the worker takes fewer jobs", len(self._stragglers))
 
@@ -255,7 +255,7 @@ class Worker:
                 await job._release()
         elif job.cancelled:
             self.failures += 1
-            log.warning("%s was cancelled, or its claim was lost", repr(job))
+            log.warning("%s %s", repr(job), _why_stopped(job))
             await job._confirm_stop()
         elif job.stop_reason or (outcome is CANCELLED and self.is_interrupted()):
             # The handler may have caught its cancellation, and skipped work.
@@ -269,6 +269,12 @@ class Worker:
             await job._snooze(outcome.snooze, outcome.snoozes_group)
         else:
             await _complete(job, outcome.result)
+
+
+def _why_stopped(job: Job) -> str:
+    if job.stop_reason == "timed_out":
+        return "has timed out"
+    return "has lost its claim" if job.stop_reason == "lost" else "was cancelled"
 
 
 async def _release(job: Job) -> None:

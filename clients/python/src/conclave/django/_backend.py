@@ -77,6 +77,8 @@ class Backend(BaseTaskBackend):
 
     def enqueue(self, task: "Task[..., Any]", args: Any, kwargs: Any) -> Result:
         self.validate_task(task)
+        if self._outbox is None:
+            _commits.check_commits_are_seen()
         result = _records.new_result(task, args, kwargs, self.alias)
         result.update(enqueued_at=timezone.now())
         queue, options = self.queue_prefix + task.queue_name, self._job_options(task)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from django.db import connections
+from django.db.transaction import TransactionManagementError
 
 
 @dataclass(eq=False)
@@ -31,6 +32,20 @@ class _Commit:
 def in_transaction() -> list[Any]:
     """This thread's connections that are inside `atomic`."""
     return [it for it in connections.all(initialized_only=True) if it.in_atomic_block]
+
+
+def check_commits_are_seen() -> None:
+    """Without autocommit, Django runs the callbacks of `atomic` only once that is on again."""
+    for it in connections.all(initialized_only=True):
+        if it.in_atomic_block:
+            is_seen = it.commit_on_exit or it.settings_dict["AUTOCOMMIT"]
+        else:
+            is_seen = it.connection is None or it.autocommit
+        if not is_seen:
+            raise TransactionManagementError(
+                f"a task cannot wait for the commit of the database {it.alias!r}, since autocommit "
+                "is off; call set_autocommit(True) first, and use atomic for the transaction"
+            )
 
 
 def put_at_commit(backend: str, put: Callable[[], object]) -> None:

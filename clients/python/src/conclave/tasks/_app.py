@@ -2,8 +2,9 @@
 
 import asyncio
 import functools
+import secrets
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, ParamSpec, TypeVar, Unpack, overload
 
@@ -243,23 +244,43 @@ class App:
         for queue in sorted(set(served) - set(known)):
             log.warning("no task uses the queue %r by default; they use %s", queue, known)
         router = Router({task.name: task._function for task in tasks})
-        return Workload(self.aclient, served, router.handlers, lambda: self._schedule(served))
+        return Workload(
+            self.aclient,
+            served,
+            router.handlers,
+            prepare=lambda: self._schedule(served),
+            check=lambda: self._check_schedules(served),
+        )
+
+    def _periodic(self, queues: Sequence[str]) -> list[Task[..., Any]]:
+        return [task for name in self._periods if (task := self._tasks[name]).queue in queues]
 
     async def _schedule(self, queues: Sequence[str]) -> None:
-        for name, period in self._periods.items():
-            if (task := self._tasks[name]).queue not in queues:
-                continue
-            schedule, body = f"{task.queue}/{name}", task._function.codec.encode_call((), {})
-            options = JobOptions(key=schedule, attempts=PERIODIC_ATTEMPTS) | task._options
-            queue = self.aclient.queue(task.queue)
-            try:
-                await queue.schedule(schedule, body, **vars(period), **options)
-            except Error as error:
-                is_final = isinstance(error, InvalidArgument | PermissionDenied)
-                if not is_final and error.reason != "NAME_IN_USE":
-                    raise
-                message = f"the schedule {schedule!r} of task {name!r}: {error}"
-                raise type(error)(message, error.reason, False, error.metadata) from None
+        for task in self._periodic(queues):
+            await self._install(task, task.queue)
+
+    async def _check_schedules(self, queues: Sequence[str]) -> None:
+        """Only the cluster can judge a schedule, so each is tried in a queue that nobody serves."""
+        for task in self._periodic(queues):
+            queue = f"{task.queue}/trial-{secrets.token_hex(4)}"
+            with suppress(PermissionDenied):
+                await self.aclient.queue(queue).unschedule(await self._install(task, queue))
+
+    async def _install(self, task: Task[..., Any], queue: str) -> str:
+        """Returns the schedule's name."""
+        schedule, body = f"{queue}/{task.name}", task._function.codec.encode_call((), {})
+        options = JobOptions(key=schedule, attempts=PERIODIC_ATTEMPTS) | task._options
+        period = vars(self._periods[task.name])
+        try:
+            await self.aclient.queue(queue).schedule(schedule, body, **period, **options)
+        except Error as error:
+            is_final = isinstance(error, InvalidArgument | PermissionDenied)
+            if not is_final and error.reason != "NAME_IN_USE":
+                raise
+            name = f"{task.queue}/{task.name}"
+            message = f"the schedule {name!r} of task {task.name!r}: {error}"
+            raise type(error)(message, error.reason, False, error.metadata) from None
+        return schedule
 
 
 def _origin(function: Callable[..., object]) -> str:

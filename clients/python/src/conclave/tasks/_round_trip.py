@@ -1,13 +1,13 @@
 """Finds what a task's argument or result would lose on its way through JSON.
 
 The value is decoded again, and compared with the original. A conversion to the annotated type, as
-of a tuple to a list or a dict to a dataclass, is no damage. Where there is no such type, nothing
-has asked for a conversion, so the value must come back equal.
+of a tuple to a list or a dict to a dataclass, is no damage unless it ignores a key. Where there is
+no such type, nothing has asked for a conversion, so the value must come back equal.
 """
 
 import dataclasses
 import math
-from collections.abc import Callable, Iterator, Mapping, Set
+from collections.abc import Callable, Container, Iterator, Mapping, Set
 from contextlib import suppress
 from datetime import datetime
 from typing import Any
@@ -75,6 +75,8 @@ def _own_damage(sent: object, received: object, kind: types.Type) -> str | None:
         return f"JSON has no {sent}"
     if kind == _ANY and not isinstance(sent, type(received)):
         return f"a value of type {name} arrives as {other}, since no annotation names its type"
+    if (ignored := _ignored_key(sent, received, kind)) is not None:
+        return f"{name} arrives as {other}, without its field {ignored!r}"
     if (fields := _fields(sent)) and (kept := _fields(received)):
         if missing := [it for it in fields if it not in kept]:
             return f"{name} arrives as {other}, without its field {missing[0]!r}"
@@ -91,6 +93,32 @@ def _own_damage(sent: object, received: object, kind: types.Type) -> str | None:
     if received is None or is_number or is_changed:
         return f"a value of type {name} arrives changed"
     return None
+
+
+def _ignored_key(sent: object, received: object, kind: types.Type) -> object:
+    """A key for which the receiving TypedDict or class has no field, if there is one."""
+    if isinstance(kind, types.DictType | types.AnyType):
+        return None
+    if isinstance(received, Mapping):
+        keys = sent if isinstance(sent, Mapping) else _fields(sent)
+        known = received if len(keys) > len(received) else keys
+        return next((it for it in keys if it not in known), None)
+    if isinstance(sent, Mapping):
+        names = _accepted_keys(sent, received, kind)
+        return next((it for it in sent if it not in names), None)
+    return None
+
+
+def _accepted_keys(sent: Mapping[Any, Any], received: Any, kind: types.Type) -> Container[object]:
+    """The keys from which an instance was built, or all if that is unknown."""
+    if isinstance(kind, types.DataclassType | types.StructType):
+        return [getattr(kind, "tag_field", None), *(it.encode_name for it in kind.fields)]
+    if not hasattr(received, "model_fields_set"):
+        return _fields(received) or sent
+    # Pydantic has many kinds of aliases, so only the count tells that a key was ignored.
+    if received.__pydantic_root_model__ or len(sent) <= len(received.model_fields_set):
+        return sent
+    return [*received.model_fields_set, *(it.alias for it in type(received).model_fields.values())]
 
 
 def _parts(sent: Any, received: Any, kind: types.Type, encode: Encode) -> Iterator[Part]:

@@ -10,12 +10,14 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from .._blocking import JobRef as BlockingJobRef
+from .._engine import run_blocking
 from .._job_refs import JobRef
 from .._jobs import JobOptions, NewJob, Submitted
 from .._task_format import decode_call, may_call
 from .._wire import Fence, Seconds, invalid
 from ..errors import JobFailed
 from ._context import Context, running
+from ._keys import TaskKey
 from ._running import Function
 
 if TYPE_CHECKING:
@@ -46,7 +48,7 @@ class Result(Generic[R]):
         self.number = job.number
         """The job's number."""
         self.duplicate = job.duplicate
-        """Whether a job with the same `key` existed. This is then that job's result."""
+        """Whether a call of this task had the `key` already. This is then that job's result."""
         self._task, self._inline = task, inline
 
     def get(self, timeout: Seconds | None = None) -> R:
@@ -97,7 +99,7 @@ class Task(Generic[P, R]):
         self._guard: Fence | None = None
         if not queue:
             raise invalid(f"task {self.name!r}: the queue's name is empty")
-        NewJob(queue, b"", **options)
+        self._check_options()
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         self._function.check_runnable()
@@ -109,7 +111,7 @@ class Task(Generic[P, R]):
         twin.queue = options.pop("queue", self.queue)
         twin._guard = options.pop("guard", self._guard)
         twin._options = self._options | cast(JobOptions, options)
-        NewJob(twin.queue, b"", **twin._options)
+        twin._check_options()
         return twin
 
     @overload
@@ -121,11 +123,14 @@ class Task(Generic[P, R]):
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Result[R]: ...
 
     def enqueue(self, /, *args: Any, **kwargs: Any) -> Result[Any]:
-        """Enqueues a call exactly once. Raises `TypeError` if the arguments do not fit."""
+        """Enqueues a call exactly once. Raises `TypeError` if the arguments do not fit.
+
+        Raises `InvalidArgument` if a job of another task has its `key`. With `replace`, it first
+        searches the queue for that.
+        """
         body = self._function.codec.encode_call(args, kwargs)
         if self._app._inline is None:
-            queue = self._app.client.queue(self.queue)
-            return Result(self, queue.submit(body, guard=self._guard, **self._options))
+            return Result(self, self._submit(body))
         if not self._function.is_async:
             return self._run_inline(body)
         # This thread may already run a loop.
@@ -144,8 +149,7 @@ class Task(Generic[P, R]):
         """`enqueue` for asyncio."""
         function, body = self._function, self._function.codec.encode_call(args, kwargs)
         if self._app._inline is None:
-            queue = self._app.aclient.queue(self.queue)
-            return Result(self, await queue.submit(body, guard=self._guard, **self._options))
+            return Result(self, await self._asubmit(body))
         if not function.is_async:
             return await asyncio.to_thread(self._run_inline, body)
         with running(self._inline_context()):
@@ -175,6 +179,33 @@ class Task(Generic[P, R]):
     def __repr__(self) -> str:
         return f"<Task {self.name!r} in {self.queue!r}>"
 
+    def _check_options(self) -> None:
+        # A later `using` may bring the key that `keep_key` needs.
+        NewJob(self.queue, b"", **JobOptions(key="later") | self._options)
+
+    def _key(self) -> TaskKey | None:
+        key = self._options.get("key")
+        return TaskKey(self._app.aclient.queue(self.queue), self.name, key) if key else None
+
+    def _submit(self, body: bytes) -> Submitted:
+        key, replaces = self._key(), self._options.get("replace")
+        if key and replaces:
+            run_blocking(TaskKey.check_before_replace, key)
+        job = self._app.client.queue(self.queue).submit(body, guard=self._guard, **self._options)
+        if key and job.duplicate and not replaces:
+            run_blocking(TaskKey.check_duplicate, key, job.number)
+        return job
+
+    async def _asubmit(self, body: bytes) -> Submitted:
+        queue = self._app.aclient.queue(self.queue)
+        key, replaces = self._key(), self._options.get("replace")
+        if key and replaces:
+            await key.check_before_replace()
+        job = await queue.submit(body, guard=self._guard, **self._options)
+        if key and job.duplicate and not replaces:
+            await key.check_duplicate(job.number)
+        return job
+
     def _run_inline(self, body: bytes) -> Result[Any]:
         codec = self._function.codec
         with running(self._inline_context()):
@@ -189,6 +220,8 @@ class Task(Generic[P, R]):
             return Result(self, Submitted(len(results), False), result)
 
     def _inline_context(self) -> Context:
+        # Rejects the options that a put would not send.
+        NewJob(self.queue, b"", **self._options)
         return Context(
             number=0,
             attempt=1,
