@@ -139,3 +139,20 @@ func TestClusterOfATestIgnoresTheNamespace(t *testing.T) {
 	t.Setenv("CONCLAVE_NAMESPACE", "shop/")
 	shared.Client(t)
 }
+
+func TestDrainReportsADroppedResultAndADeadWaiter(t *testing.T) {
+	ctx, name := begin(t)
+	q := shared.Client(t).Queue(name)
+	member := must(q.Put(ctx, conclave.NewJob{Batch: name}))(t)
+	putMany(t, ctx, q, conclave.NewJob{After: []string{name}}, conclave.NewJob{KeepResult: time.Hour}, conclave.NewJob{})
+	must(q.Cancel(ctx, member))(t)
+	failures := drains(t, ctx, q, func(_ context.Context, job *conclave.Job) error {
+		job.SetResult(make([]byte, 1<<17))
+		return nil
+	}, 2, 0, 0, 0)
+	if len(failures) != 2 {
+		t.Fatalf("got %v, want two errors", failures)
+	}
+	is(t, failures[0], conclave.ErrResultDropped)
+	is(t, failures[1], conclave.ErrJobDead)
+}

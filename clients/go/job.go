@@ -44,6 +44,7 @@ type Job struct {
 	progress  *progress
 	result    []byte
 	resultErr error // why a task's result could not be encoded
+	isKept    bool  // whether anyone can read its result
 	rejection error // why the last completion failed
 	next      []NewJob
 	trace     traceContext // for next
@@ -60,7 +61,7 @@ func newJob(q Queue, taken *pb.TakenJob, heartbeat time.Duration) *Job {
 		Batch: taken.Job.GetBatch(), ScheduledFor: timeOf(taken.Job.GetScheduledMs()),
 		LastAttempt: taken.LastAttempt, Snoozes: taken.Snoozes, EnqueuedAt: timeOf(taken.EnqueuedMs),
 		queue: q, claim: &pb.JobClaim{Number: taken.Number, Token: taken.Token},
-		attempt: taken.Attempt, heartbeat: heartbeat,
+		attempt: taken.Attempt, heartbeat: heartbeat, isKept: taken.Job.GetResultKeptMs() > 0,
 	}
 	job.progress = &progress{claim: job.claim, wasAbsent: taken.Progress == nil, value: taken.GetProgress()}
 	for _, it := range taken.Job.GetAwaited() {

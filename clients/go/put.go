@@ -218,6 +218,8 @@ func (job *NewJob) validate() error {
 		return newError(ErrInvalid, "KeepKey, AttemptTimeout or KeepResult is negative")
 	} else if job.AllowEmpty && len(job.After) == 0 {
 		return newError(ErrInvalid, "AllowEmpty needs After")
+	} else if job.KeepKey > 0 && job.Key == "" {
+		return newError(ErrInvalid, "KeepKey needs a Key")
 	}
 	return cmp.Or(
 		checkUnit("NewJob.KeepKey", job.KeepKey), checkUnit("NewJob.AttemptTimeout", job.AttemptTimeout),

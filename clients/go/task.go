@@ -133,13 +133,17 @@ func (t Task[Args, Result]) checkStrictly(check func() error) (damage error) {
 }
 
 // Enqueue puts the job that [Task.Job] returns, with the guarantees of [Queue.Put], and returns its
-// number.
+// number. It fails with [ErrInvalid] if a job of another task has its Key. With Replace, it first searches the queue for that.
 func (t Task[Args, Result]) Enqueue(ctx context.Context, client *Client, args Args, options ...JobOption) (uint64, error) {
 	job, err := t.Job(args, options...)
 	if err != nil {
 		return 0, err
 	}
-	return client.Queue(t.queue).Put(ctx, job)
+	queue := client.Queue(cmp.Or(job.Queue, t.queue))
+	if job.Key == "" {
+		return queue.Put(ctx, job)
+	}
+	return putKeyedTask(ctx, queue, t.name, job)
 }
 
 // Result waits until a job of the task is done and returns its result. It fails like [JobRef.Result],

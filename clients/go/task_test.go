@@ -394,3 +394,23 @@ func TestMiddlewareSeesTasks(t *testing.T) {
 	}
 	equal(t, conclave.TaskName([]byte("plain")), "")
 }
+
+func TestTaskRejectsTheKeyOfAnotherTask(t *testing.T) {
+	ctx, name := begin(t)
+	client := shared.Client(t)
+	mail, charge := conclave.NewTask[none, none]("mail", name), conclave.NewTask[none, none]("charge", name)
+	for _, replace := range []bool{false, true} {
+		keyed := func(job *conclave.NewJob) { job.Queue, job.Key, job.Replace = fmt.Sprint(name, replace), "k", replace }
+		number := must(mail.Enqueue(ctx, client, none{}, keyed))(t)
+		_, err := charge.Enqueue(ctx, client, none{}, keyed)
+		is(t, err, conclave.ErrInvalid)
+		contains(t, err, fmt.Sprint("belongs to job ", number))
+		equal(t, must(mail.Enqueue(ctx, client, none{}, keyed))(t), number)
+	}
+}
+
+func TestKeepKeyNeedsAKey(t *testing.T) {
+	ctx, name := begin(t)
+	_, err := shared.Client(t).Queue(name).Put(ctx, conclave.NewJob{KeepKey: time.Hour})
+	contains(t, err, "KeepKey needs a Key")
+}

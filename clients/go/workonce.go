@@ -39,6 +39,10 @@ func workOnce(ctx context.Context, q Queue, handler Handler) (*stepping.Attempt,
 	}
 	select {
 	case attempt.Err = <-reported:
+		if job := jobs[0]; attempt.Err == nil && job.isKept && job.ack().Dropped {
+			cause := cmp.Or(job.resultErr, errors.New("it exceeds 64 KiB"))
+			attempt.Dropped = newError(ErrResultDropped, "job %d is done, but its result was dropped: %v", job.Number, cause)
+		}
 	default:
 		attempt.Err = newError(ErrClaimLost, "the attempt ended before its handler returned")
 	}

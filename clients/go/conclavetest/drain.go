@@ -47,7 +47,8 @@ type Drained struct {
 	// Completed, Failed and Snoozed count attempts.
 	Completed, Failed, Snoozed int
 	// Errors has an error for each failed attempt, in order: the handler's own, its panic, the end of its
-	// claim, or why the cluster rejected its completion.
+	// claim, or why the cluster rejected its completion. It also has [conclave.ErrResultDropped] for a result that
+	// should have been kept, and ends with [conclave.ErrJobDead] for each job that is dead without having run.
 	Errors []error
 	// Remaining counts the jobs that could not run, other than dead ones.
 	Remaining int
@@ -102,7 +103,22 @@ func Drain(ctx context.Context, queue conclave.Queue, handler conclave.Handler, 
 	}
 	info, err := queue.Info(ctx)
 	d.Remaining = int(info.GetReady() + info.GetDelayed() + info.GetRetrying() + info.GetBlocked() + info.GetClaimed())
+	if info.GetDead() > 0 {
+		err = d.recordNeverRun(ctx)
+	}
 	return d.Drained, err
+}
+
+// recordNeverRun reports the dead jobs that no attempt explains, such as the waiter of a cancelled batch.
+func (d *drain) recordNeverRun(ctx context.Context) error {
+	for job, err := range d.queue.Find(ctx, conclave.DeadOnly()) {
+		if err != nil {
+			return err
+		} else if job.Attempts == 0 {
+			d.Errors = append(d.Errors, fmt.Errorf("%w: job %d is dead without having run: %s", conclave.ErrJobDead, job.Number, job.Error))
+		}
+	}
+	return nil
 }
 
 func (d *drain) attempts() int { return d.Completed + d.Failed + d.Snoozed }
@@ -232,6 +248,9 @@ func (d *drain) record(attempt stepping.Attempt) {
 	switch d.last = attempt; {
 	case attempt.Err == nil:
 		d.Completed++
+		if attempt.Dropped != nil {
+			d.Errors = append(d.Errors, attempt.Dropped)
+		}
 	case conclave.IsSnooze(attempt.Err):
 		d.Snoozed++
 	default:

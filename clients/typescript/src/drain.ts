@@ -6,7 +6,7 @@
 
 import { checkOptions, rejectUnknown, requireBoolean, requireFunction } from "./arguments.js";
 import type { CallOptions } from "./engine.js";
-import { describe, invalid, Snooze } from "./errors.js";
+import { describe, invalid, JobFailed, Snooze } from "./errors.js";
 import type { ClaimedJob } from "./job.js";
 import type { JobInfo } from "./job-status.js";
 import type { Queue } from "./queue.js";
@@ -36,7 +36,10 @@ export interface Drained {
   /** Includes attempts that timed out or were cancelled. */
   failed: number;
   snoozed: number;
-  /** What the handler has thrown, other than `Snooze`, or else why its attempt failed; oldest first. */
+  /**
+   * What the handler has thrown, other than `Snooze`, or else why its attempt failed; oldest first. It also has a
+   * `JobFailed` for a dropped result that should have been kept, and for each job that is dead without having run.
+   */
   errors: unknown[];
   /** The jobs that are left and not dead, such as blocked ones and those of a paused queue or group. */
   remaining: number;
@@ -107,8 +110,17 @@ class Drain {
       if (next !== "ready") await this.#skip(next);
       else if (!(await this.#attempt())) break;
     }
+    await this.#noteNeverRun();
     const { ready, delayed, blocked, claimed, retrying } = await this.queue.stats({ signal: this.signal });
     return { ...this.#counts, errors: [...this.#errors], remaining: ready + delayed + blocked + claimed + retrying };
+  }
+
+  /** No attempt explains these dead jobs, such as the waiter of a cancelled batch. */
+  async #noteNeverRun(): Promise<void> {
+    for await (const { number, attempts, error } of this.queue.find({ dead: true }, { signal: this.signal })) {
+      if (attempts === 0)
+        this.#errors.push(new JobFailed(`job ${number} is dead without having run: ${error}`, "DEAD"));
+    }
   }
 
   /** The wait that ends first, unless a job can start soon. */
@@ -169,6 +181,10 @@ class Drain {
     const outcome = job.reportedAs ?? "failed";
     if (outcome === "failed" && errors.length === 0) {
       errors.push(job.isCancelled ? job.signal.reason : new Error(`the outcome of ${job} was rejected; see the log`));
+    }
+    if (job.hasLostResult) {
+      const message = `the result of ${job} was dropped, since it is too large or would not survive JSON`;
+      errors.push(new JobFailed(message, "RESULT_DROPPED"));
     }
     this.#errors.push(...errors);
     this.#counts[outcome]++;

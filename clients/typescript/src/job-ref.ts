@@ -10,11 +10,8 @@ import type { WaitOptions } from "./grant.js";
 import { decodeStatus, type JobInfo, type JobStatus } from "./job-status.js";
 import type { Queue } from "./queue.js";
 import { awaitDone, checkWait, type Done, decodeResult, notFound } from "./result.js";
-import { mayCall } from "./task-format.js";
+import { CALL_BYTES_MAX, mayCall } from "./task-format.js";
 import { encodeNumber } from "./wire.js";
-
-// Enough of a body to find the name of its task.
-const CALL_BYTES_MAX = 4096;
 
 /**
  * A job of one queue. A job of another queue, or one that the user may not read, looks like one that is gone.

@@ -103,6 +103,7 @@ export interface TakenJob extends Claim {
   job: Pick<Job, "queue" | "headers" | "group" | "key"> & {
     body: string;
     scheduled_ms: string;
+    result_kept_ms: string;
     awaited: Record<"batch" | keyof BatchOutcome, string>[];
   };
 }
@@ -180,6 +181,8 @@ export class ClaimedJob implements Job {
   #newProgress: string | undefined;
   #report?: Promise<void>;
   #reportedAs?: ReportKind;
+  readonly #isKept: boolean;
+  #isDropped = false;
 
   /** `results` tells for each result whether its claim had ended. */
   constructor(taken: TakenJob, session: Session, results: Batcher<Result, boolean>, runner: Runner, onEnd: () => void) {
@@ -196,6 +199,7 @@ export class ClaimedJob implements Job {
       this.awaited.set(batch, { done: Number(done), dead: Number(dead), cancelled: Number(cancelled) });
     }
     this.#claim = { number, token };
+    this.#isKept = Number(job.result_kept_ms) > 0;
     this.#takenProgress = taken.progress;
     this.#session = session;
     this.#results = results;
@@ -239,6 +243,11 @@ export class ClaimedJob implements Job {
   /** The report that the cluster has accepted, if any. */
   get reportedAs(): ReportKind | undefined {
     return this.#reportedAs;
+  }
+
+  /** Whether it was completed without the result that it should keep. */
+  get hasLostResult(): boolean {
+    return this.#reportedAs === "completed" && this.#isKept && this.#isDropped;
   }
 
   toString(): string {
@@ -357,6 +366,7 @@ export class ClaimedJob implements Job {
       );
     }
     const dropped = result === undefined || bytes > RESULT_BYTES_MAX;
+    this.#isDropped = dropped;
     return { claim: this.#claim, result: dropped ? "" : encode(result), dropped };
   }
 

@@ -77,6 +77,7 @@ export function encodeOptions(options: JobOptions): object {
   checkName("batch", batch);
   requireBoolean("allowEmpty", allowEmpty ?? false);
   if (allowEmpty && !after) throw invalid("allowEmpty needs after");
+  if (keepKeyMs && !key) throw invalid("keepKeyMs needs a key");
   requireBoolean("replace", replace ?? false);
   requireBoolean("evenIfFailed", evenIfFailed ?? false);
   // JSON would turn NaN into null, which counts as omitted.

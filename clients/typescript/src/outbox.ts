@@ -76,7 +76,6 @@ export function argumentsOf(encoded: WireJob, trace: Trace | undefined, ordered:
     priority: checkInteger("priority", job.priority),
     at: dueOf(job),
     unique: job.key && checkText("the key", job.key, NAME_BYTES_MAX),
-    // A put ignores keepKeyMs without a key, but SQL would reject it.
     unique_for: job.key && secondsOf("keepKeyMs", job.key_kept_ms),
     replace: job.replace,
     attempts: checkInteger("attempts", job.attempts_max),

@@ -6,6 +6,8 @@ import { head } from "./failure.js";
 import type { JobInfo } from "./job-status.js";
 import { parseJson } from "./json.js";
 
+/** Enough of a body to find the name of its task. */
+export const CALL_BYTES_MAX = 4096;
 // The name may be cut off.
 const NAME_FIRST = /^\s*\{\s*"task"\s*:\s*"((?:[^"\\]|\\u[\da-fA-F]{4}|\\[^u])*)("?)/;
 

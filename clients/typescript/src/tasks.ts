@@ -11,6 +11,7 @@ import { encodeOptions, type JobOptions, type NewJob } from "./new-job.js";
 import type { Queue } from "./queue.js";
 import type { Enqueued, PutOptions } from "./submit.js";
 import { decodeCall } from "./task-format.js";
+import { offerTask } from "./task-keys.js";
 import type { Handler } from "./worker.js";
 
 /** The job options are defaults for each of the task's jobs. */
@@ -78,7 +79,8 @@ export class Task<A extends object, R = unknown, I = A> {
     this.#isStrict = strict;
     this.#parse = parserOf(parse, schema);
     this.#defaults = { ...defaults, keepResultMs };
-    encodeOptions(this.#defaults);
+    // Each call may bring its own key.
+    encodeOptions({ ...this.#defaults, key: defaults.key ?? "later" });
   }
 
   /**
@@ -98,7 +100,10 @@ export class Task<A extends object, R = unknown, I = A> {
     }
   }
 
-  /** Enqueues it exactly once, and returns the job's number. */
+  /**
+   * Enqueues it exactly once, and returns the job's number. Rejects if a job of another task has its `key`. With
+   * `replace`, it first searches the queue for that.
+   */
   async enqueue(client: Client, args: I, options: JobOptions & PutOptions = {}): Promise<bigint> {
     return (await this.offer(client, args, options)).number;
   }
@@ -107,7 +112,7 @@ export class Task<A extends object, R = unknown, I = A> {
   async offer(client: Client, args: I, options: JobOptions & PutOptions = {}): Promise<Enqueued> {
     const [queue, { guard, signal, timeoutMs, ...own }] = [queueOf(client, this.queue), checkOptions(options)];
     const { queue: _, body, ...rest } = this.job(args, own);
-    return queue.offer(body, { ...rest, guard, signal, timeoutMs });
+    return offerTask(queue, this.name, body, { ...rest, guard, signal, timeoutMs });
   }
 
   /**

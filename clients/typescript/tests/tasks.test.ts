@@ -118,3 +118,33 @@ test("a task sees only its own jobs, also by the start of a kept body", async (t
     }
   }
 });
+
+test("a key of another task is rejected", async (t) => {
+  const client = cluster.connect(t);
+  for (const replace of [false, true]) {
+    const options = { queue: `keys-${replace}`, key: "k", replace, parse: () => ({}) };
+    const [mail, charge] = [new Task("mail", options), new Task("charge", options)];
+    const number = await mail.enqueue(client, {});
+    const message = new RegExp(`belongs to job ${number}`);
+    await assert.rejects(charge.enqueue(client, {}), { reason: "INVALID_ARGUMENT", message });
+    assert.deepEqual(await mail.offer(client, {}, { timeoutMs: LONG }), { number, duplicate: true });
+  }
+});
+
+test("keepKeyMs needs a key, which a task may get at the enqueue", async (t) => {
+  const client = cluster.connect(t);
+  const task = new Task("mail", { queue: "kept", keepKeyMs: LONG, parse: () => ({}) });
+  await task.enqueue(client, {}, { key: "k" });
+  await assert.rejects(task.enqueue(client, {}), /keepKeyMs needs a key/);
+});
+
+test("a drain reports a dropped result and a dead waiter", async (t) => {
+  const client = cluster.connect(t);
+  const [task, queue] = [new Task("set", { queue: "losses", parse: () => ({}) }), client.queue("losses")];
+  const options = [{ batch: "losses" }, { after: ["losses"] }, {}, { keepResultMs: 0 }];
+  const [member, waiter] = await client.putJobs(options.map((it) => task.job({}, it)));
+  await queue.cancel(member);
+  const { completed, failed, errors } = await drain(queue, router(task.handle(() => new Set([1]))));
+  assert.deepEqual([completed, failed, errors.length], [2, 0, 2]);
+  assert.match(errors.join(), new RegExp(`was dropped.*job ${waiter} is dead without having run`));
+});

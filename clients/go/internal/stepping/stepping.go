@@ -12,4 +12,6 @@ type Attempt struct {
 	Group  string
 	// Err is nil if the job was completed.
 	Err error
+	// Dropped is set if the job was completed without the result that it should keep.
+	Dropped error
 }
