@@ -36,7 +36,7 @@ final class Drain {
   private final Worker worker;
   private final int maxAttempts;
   private final List<Throwable> errors = new ArrayList<>();
-  private int attempts, completed;
+  private int attempts, completed, failed;
   private long skippedMillis;
 
   /** For each wait, the time that had been skipped when it began. */
@@ -53,7 +53,14 @@ final class Drain {
     while (continues) {
       continues = step();
     }
-    return new Drained(completed, errors);
+    // No attempt explains these, such as the waiter of a cancelled batch.
+    for (FoundJob job : queue.find(new JobFilter().dead(), Integer.MAX_VALUE)) {
+      if (job.attempts() == 0) {
+        String message = "job " + job.number() + " is dead without having run: " + job.error();
+        errors.add(new JobFailedException("DEAD", message));
+      }
+    }
+    return new Drained(completed, failed, errors);
   }
 
   /** Runs one job, or skips one wait. Returns false if it can do neither. */
@@ -131,18 +138,24 @@ final class Drain {
       Job.release(List.of(job));
       throw new IllegalStateException(
           "the queue %s is not drained after %d attempts (%d completed, %d failed); job %d may keep snoozing, failing or enqueuing others"
-              .formatted(queue.name, maxAttempts, completed, errors.size(), job.number()),
+              .formatted(queue.name, maxAttempts, completed, failed, job.number()),
           errors.isEmpty() ? null : errors.get(errors.size() - 1));
     }
     postponedAt.remove(Wait.ofJob(job.number()));
     postponedAt.remove(Wait.ofGroup(job.group()));
     worker.runOnly(job);
     if (job.failure != null) {
+      failed++;
       errors.add(job.failure);
     } else if (job.isCompleted) {
       completed++;
     } else if (!job.isSnoozed) {
+      failed++;
       errors.add(job.staleError());
+    }
+    if (job.hasLostResult()) {
+      String cause = " was dropped, since it is too large or would not survive JSON";
+      errors.add(new JobFailedException("RESULT_DROPPED", "the result of " + job + cause));
     }
   }
 }

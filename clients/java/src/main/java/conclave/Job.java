@@ -262,6 +262,11 @@ public final class Job {
     result = null;
   }
 
+  /** Whether it was completed without the result that it should keep. */
+  boolean hasLostResult() {
+    return isCompleted && result == null && taken.at("/job/result_kept_ms").asLong() > 0;
+  }
+
   void complete() throws InterruptedException {
     var done = Wire.object("claim", claim, "result", result, "dropped", result == null);
     var body = Wire.object("results", List.of(done), "guard", Guard.encode(guard));

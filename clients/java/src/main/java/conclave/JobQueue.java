@@ -257,6 +257,18 @@ public final class JobQueue {
   }
 
   private List<Receipt> enqueue(List<NewJob> jobs, Guard guard) throws InterruptedException {
+    // Of several jobs, the others would be enqueued by the time a duplicate is known.
+    if (jobs.size() != 1 || !TaskKey.appliesTo(jobs.get(0))) {
+      return send(jobs, guard);
+    }
+    var key = new TaskKey(this, jobs.get(0));
+    key.checkBeforePut();
+    List<Receipt> receipts = send(jobs, guard);
+    key.checkAfterPut(receipts.get(0));
+    return receipts;
+  }
+
+  private List<Receipt> send(List<NewJob> jobs, Guard guard) throws InterruptedException {
     return client.traces.put(
         jobs.stream().map(it -> it.encode(name)).toList(),
         traced -> {

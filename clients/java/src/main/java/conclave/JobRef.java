@@ -104,7 +104,7 @@ public final class JobRef {
     return JobEnd.await(queue.client, number, Math.max(end - Time.now(), 0));
   }
 
-  private Optional<JsonNode> show() throws InterruptedException {
+  Optional<JsonNode> show() throws InterruptedException {
     if (number <= 0) {
       // No job has such a number, and 0 would ask for a list.
       return Optional.empty();

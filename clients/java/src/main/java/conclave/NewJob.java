@@ -14,6 +14,9 @@ public final class NewJob {
   /** Not a field of the request, which has its opposite. */
   private static final String ALLOW_EMPTY = "allow_empty";
 
+  /** Not a field of the request either. */
+  private static final String TASK = "task";
+
   final Map<String, Object> fields;
 
   private NewJob(Map<String, Object> fields) {
@@ -66,12 +69,15 @@ public final class NewJob {
    * While a job with this key is unfinished, no other is enqueued; see {@link
    * JobQueue#putWithReceipt}. If a dead job keeps the key, the put fails with {@code
    * KEY_OF_DEAD_JOB}, unless it has {@link #replace}. The key must not be empty.
+   *
+   * <p>A put of one {@link Task#job} fails with {@code INVALID_ARGUMENT} if a job of another task
+   * has the key. With {@link #replace}, it first searches the queue for that.
    */
   public NewJob key(String key) {
     return with("key", nonEmpty("key", key));
   }
 
-  /** How long the key still drops duplicates once the job is done. */
+  /** How long the key still drops duplicates once the job is done. It needs a key. */
   public NewJob keepKey(Duration time) {
     return with("key_kept_ms", Time.millis(time));
   }
@@ -132,8 +138,21 @@ public final class NewJob {
     return with("even_if_failed", true);
   }
 
+  NewJob task(String name) {
+    return with(TASK, name);
+  }
+
+  /** The task that it calls, or null. */
+  String task() {
+    return (String) fields.get(TASK);
+  }
+
   Map<String, Object> encode(String defaultQueue) {
     var job = Wire.with(fields, "queue", fields.getOrDefault("queue", defaultQueue));
+    job.remove(TASK);
+    if (job.get("key_kept_ms") instanceof Long millis && millis > 0 && !job.containsKey("key")) {
+      throw new IllegalArgumentException("keepKey needs a key");
+    }
     boolean allowsEmpty = job.remove(ALLOW_EMPTY) != null;
     if (allowsEmpty && !job.containsKey("after")) {
       throw new IllegalArgumentException("allowEmpty needs after");

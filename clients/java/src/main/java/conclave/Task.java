@@ -85,7 +85,7 @@ public record Task<A extends Record, R>(
           "the arguments of %s would not arrive exactly: %s; declare their exact types, or use task.lenient()%s"
               .formatted(name, call.change().get(), isMarked ? " without @Task.Strict" : ""));
     }
-    return NewJob.of(call.body()).queue(queue).keepResult(Duration.ofHours(1));
+    return NewJob.of(call.body()).task(name).queue(queue).keepResult(Duration.ofHours(1));
   }
 
   /** Enqueues one call exactly once, and returns the job's number. */
@@ -156,7 +156,7 @@ public record Task<A extends Record, R>(
   }
 
   private R awaitResult(Client client, long number, long wait) throws InterruptedException {
-    Predicate<byte[]> isOwn = start -> TaskFormat.nameIn(start).orElse(name).equals(name);
+    Predicate<byte[]> isOwn = start -> TaskFormat.mayCall(start, name);
     byte[] result = client.queue(queue).job(number).awaitEnd(wait, isOwn).result();
     if (result.length == 0) {
       throw new JobFailedException(

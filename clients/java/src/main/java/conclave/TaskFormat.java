@@ -108,6 +108,11 @@ final class TaskFormat {
     }
   }
 
+  /** Whether a body with this start may be a call of this task. */
+  static boolean mayCall(byte[] start, String task) {
+    return nameIn(start).orElse(task).equals(task);
+  }
+
   /** Adds hints to the call if they help and fit. */
   private static Encoded encodeComponents(Map<String, Object> call, Class<?> type)
       throws JsonProcessingException {

@@ -320,7 +320,8 @@ public final class Worker {
       done.complete(null);
     }
     if (isLost) {
-      Log.warn(job + " was cancelled, or its claim was lost");
+      boolean isTimeout = job.stopReason().orElse(null) == StopReason.TIMED_OUT;
+      Log.warn(job + (isTimeout ? " has timed out" : " was cancelled, or its claim was lost"));
     }
   }
 

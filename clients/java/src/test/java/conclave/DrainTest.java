@@ -155,4 +155,17 @@ class DrainTest {
         List.of(drained.completed(), drained.failed()),
         drained::toString);
   }
+
+  @Test
+  void aDroppedResultAndADeadWaiterAreErrors() throws Exception {
+    long member = queue.put(NewJob.of("").batch("losses"));
+    queue.putAll(
+        List.of(NewJob.of("").after("losses"), NewJob.of("").keepResult(HOUR), NewJob.of("")));
+    queue.cancel(member);
+    Drained drained = drain(queue, job -> job.setResult(new byte[1 << 17]));
+    assertCounts(2, 0, drained);
+    assertEquals(
+        List.of("RESULT_DROPPED", "DEAD"),
+        drained.errors().stream().map(it -> ((JobFailedException) it).reason()).toList());
+  }
 }

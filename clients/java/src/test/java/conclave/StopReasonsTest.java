@@ -36,9 +36,13 @@ class StopReasonsTest {
     queue.job(cancelled.number()).cancel();
     assertEquals(Optional.of(CANCELLED), reasons.take());
 
-    queue.put(NewJob.of("").attempts(1).attemptTimeout(Duration.ofSeconds(1)));
-    started.take();
-    assertEquals(Optional.of(TIMED_OUT), reasons.take());
+    logOf(
+        logged -> {
+          queue.put(NewJob.of("").attempts(1).attemptTimeout(Duration.ofSeconds(1)));
+          Job late = started.take();
+          assertEquals(Optional.of(TIMED_OUT), reasons.take());
+          eventually(() -> logged.contains(late + " has timed out"));
+        });
 
     queue.put(NewJob.of("").attempts(1));
     started.take();

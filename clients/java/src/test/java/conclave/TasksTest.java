@@ -531,4 +531,24 @@ class TasksTest {
     }
     working.assertInterruptible();
   }
+
+  @Test
+  void aKeyOfAnotherTaskIsRejected(Client client) throws Exception {
+    JobQueue queue = client.queue("keys");
+    NewJob echo = ECHO.job(new Mail("ann", 1, null)).queue("task-keys").key("k");
+    NewJob ping = PING.job(new Nothing()).queue("task-keys").key("k");
+    long number = queue.put(echo);
+    for (NewJob job : List.of(ping, ping.replace())) {
+      var error = assertThrows(ConclaveException.class, () -> queue.put(job));
+      assertTrue(error.getMessage().contains("belongs to job " + number), error.getMessage());
+    }
+    assertEquals(number, queue.put(echo));
+    assertEquals(number, queue.put(echo.replace()));
+  }
+
+  @Test
+  void keepKeyNeedsAKey(Client client) {
+    NewJob job = NewJob.of("").keepKey(Duration.ofHours(1));
+    assertThrows(IllegalArgumentException.class, () -> client.queue("kept").put(job));
+  }
 }
