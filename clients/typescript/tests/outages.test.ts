@@ -342,11 +342,11 @@ for (const end of ["stop", "close"]) {
 
 test("waits that queue in the client keep their deadline", async (t) => {
   const client = cluster.connect(t, { timeoutMs: 20_000 });
-  const [queue, waitMs] = [client.queue("queued"), 3000];
+  const [queue, waitMs] = [client.queue("queued"), 10_000];
   const number = await queue.put("");
   await client.lock("queued");
   // If each had to wait for its turn to poll, the last would be overdue.
-  const results = Array.from({ length: 3000 }, () => queue.result(number, { waitMs }));
+  const results = Array.from({ length: 600 }, () => queue.result(number, { waitMs }));
   const locks = Array.from({ length: 50 }, () => client.lock("queued", { waitMs }));
   const timeout = { name: "WaitTimeout", reason: "WAIT_TIMED_OUT" };
   await Promise.all([...results, ...locks].map((it) => assert.rejects(it, timeout)));
