@@ -126,7 +126,6 @@ impl Read<SearchStep> for Queues {
         let Some(queue) = self.0.queue(&search.queue) else {
             return found;
         };
-        let stage = search.dead_only.then_some(Stage::Dead);
         let counts = queue.counts();
         found.total = if search.dead_only {
             counts.dead
@@ -137,7 +136,15 @@ impl Read<SearchStep> for Queues {
         let limit = search.matches_max();
         let mut matches = 0;
         let searches_contents = !search.body.is_empty() || !search.headers.is_empty();
-        for number in queue.jobs_between(after, up_to, stage) {
+        // A key belongs to one job. Only dead ones can have had it before.
+        let stage = (search.dead_only || !search.key.is_empty()).then_some(Stage::Dead);
+        let holder = queue.with_key(&search.key).filter(|it| {
+            let mut stored = queue.jobs_between(it - 1, *it, None);
+            !search.dead_only && after < *it && *it <= up_to && stored.next().is_some()
+        });
+        let before = queue.jobs_between(after, holder.map_or(up_to, |it| it - 1), stage);
+        let behind = queue.jobs_between(holder.unwrap_or(up_to), up_to, stage);
+        for number in before.chain(holder).chain(behind) {
             found.examined += 1;
             let entry = self.0.entry(number);
             let has_labels =
