@@ -10,7 +10,13 @@ use rustls::{
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 
-use crate::{Error, Pair, Protocol, Stream, Trust, pem, reloading::Reloading, trust::LoadedTrust};
+use crate::{
+    Error, Pair, Protocol, Stream, Trust,
+    certificate::Usage,
+    pem,
+    reloading::Reloading,
+    trust::{LoadedTrust, Recheck},
+};
 
 /// The first byte of every TLS connection. No HTTP request starts with it.
 const HANDSHAKE: u8 = 0x16;
@@ -20,7 +26,7 @@ const HANDSHAKE: u8 = 0x16;
 pub struct Acceptor {
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     own: Reloading<CertifiedKey>,
-    clients: Option<LoadedTrust>,
+    clients: Option<Arc<LoadedTrust>>,
     protocols: Vec<Vec<u8>>,
 }
 
@@ -41,7 +47,7 @@ impl Acceptor {
             .map_err(|error| Error::Settings(error.to_string()))?;
         Ok(Self {
             builder,
-            clients: clients.map(LoadedTrust::new).transpose()?,
+            clients: clients.map(LoadedTrust::new).transpose()?.map(Arc::new),
             own: pem::watch(pair)?,
             protocols: protocols.iter().map(|it| it.as_bytes().to_vec()).collect(),
         })
@@ -68,8 +74,12 @@ impl Acceptor {
     /// # Errors
     /// The error says why the client's certificate was rejected, or what the client rejected.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
+        let provider = self.builder.crypto_provider();
+        let algorithms = provider.signature_verification_algorithms;
+        let recheck = |trust| Recheck::new(trust, algorithms, Usage::Client);
+        let recheck = self.clients.as_ref().map(recheck);
         let stream = TlsAcceptor::from(self.config()).accept(stream).await?;
-        Ok(Stream::Tls(Box::new(stream.into())))
+        Ok(Stream::encrypted(stream.into(), recheck))
     }
 }
 

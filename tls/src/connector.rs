@@ -12,9 +12,11 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use crate::{
-    Error, Pair, Protocol, Stream, Trust, pem,
+    Error, Pair, Protocol, Stream, Trust,
+    certificate::Usage,
+    pem,
     reloading::Reloading,
-    trust::{AcceptAnyServer, LoadedTrust},
+    trust::{AcceptAnyServer, LoadedTrust, Recheck},
 };
 
 /// Performs client-side handshakes.
@@ -23,7 +25,7 @@ pub struct Connector {
     builder: ConfigBuilder<ClientConfig, WantsVerifier>,
     own: Option<Reloading<CertifiedKey>>,
     /// `None` if any server is accepted.
-    servers: Option<LoadedTrust>,
+    servers: Option<Arc<LoadedTrust>>,
 }
 
 /// Which servers a client accepts.
@@ -45,7 +47,7 @@ impl Connector {
             .with_protocol_versions(&protocol.versions())
             .map_err(|error| Error::Settings(error.to_string()))?;
         let servers = match servers {
-            Servers::Trusted(trust) => Some(LoadedTrust::new(trust)?),
+            Servers::Trusted(trust) => Some(Arc::new(LoadedTrust::new(trust)?)),
             Servers::Any => None,
         };
         let own = pair.map(pem::watch).transpose()?;
@@ -59,7 +61,8 @@ impl Connector {
     /// Accepts a trusted certificate whatever host it names, as PostgreSQL's `verify-ca` does.
     #[must_use]
     pub fn for_any_host(mut self) -> Self {
-        if let Some(trust) = &mut self.servers {
+        // No connection shares it yet.
+        if let Some(trust) = self.servers.as_mut().and_then(Arc::get_mut) {
             trust.checks_host = false;
         }
         self
@@ -93,9 +96,13 @@ impl Connector {
     /// The error says why the server's certificate was rejected, or what the server rejected.
     pub async fn connect(&self, host: &str, stream: TcpStream, speaks: &str) -> io::Result<Stream> {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let provider = self.builder.crypto_provider();
+        let algorithms = provider.signature_verification_algorithms;
+        let recheck = |trust| Recheck::new(trust, algorithms, Usage::Server);
+        let recheck = self.servers.as_ref().map(recheck);
         let mut config = self.config();
         config.alpn_protocols = vec![speaks.as_bytes().to_vec()];
         let connecting = TlsConnector::from(Arc::new(config)).connect(host, stream);
-        Ok(Stream::Tls(Box::new(connecting.await?.into())))
+        Ok(Stream::encrypted(connecting.await?.into(), recheck))
     }
 }

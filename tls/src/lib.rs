@@ -34,7 +34,7 @@ pub use connector::{Connector, Servers};
 pub use explain::explain;
 pub use names::Names;
 pub use protocol::{Protocol, Version};
-pub use stream::Stream;
+pub use stream::{Encrypted, Stream};
 pub use trust::Trust;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 

@@ -12,17 +12,37 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-use crate::Names;
+use crate::{Names, trust::Recheck};
 
 /// A connection with or without TLS.
 #[derive(Debug)]
 #[expect(missing_docs, reason = "the names are self-explanatory")]
 pub enum Stream {
     Plain(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<Encrypted>),
+}
+
+/// A TLS connection. Reads and writes fail once the peer's certificate is no longer trusted.
+#[derive(Debug)]
+pub struct Encrypted {
+    stream: TlsStream<TcpStream>,
+    recheck: Option<Recheck>,
+}
+
+impl Encrypted {
+    fn check_peer(&mut self) -> io::Result<()> {
+        let chain = self.stream.get_ref().1.peer_certificates();
+        let checked = self.recheck.as_mut().zip(chain);
+        let checked = checked.map_or(Ok(()), |(recheck, chain)| recheck.run(chain));
+        checked.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    }
 }
 
 impl Stream {
+    pub(crate) fn encrypted(stream: TlsStream<TcpStream>, recheck: Option<Recheck>) -> Self {
+        Self::Tls(Box::new(Encrypted { stream, recheck }))
+    }
+
     /// Whether the connection is encrypted.
     pub fn is_tls(&self) -> bool {
         matches!(self, Self::Tls(_))
@@ -32,7 +52,7 @@ impl Stream {
     pub fn protocol(&self) -> Option<&[u8]> {
         match self {
             Self::Plain(_) => None,
-            Self::Tls(stream) => stream.get_ref().1.alpn_protocol(),
+            Self::Tls(tls) => tls.stream.get_ref().1.alpn_protocol(),
         }
     }
 
@@ -43,10 +63,10 @@ impl Stream {
 
     /// The names in the peer's certificate, if it presented one.
     pub fn names(&self) -> Option<Names> {
-        let Self::Tls(stream) = self else {
+        let Self::Tls(tls) = self else {
             return None;
         };
-        Names::from_der(stream.get_ref().1.peer_certificates()?.first()?)
+        Names::from_der(tls.stream.get_ref().1.peer_certificates()?.first()?)
     }
 }
 
@@ -54,7 +74,11 @@ macro_rules! each {
     ($stream:expr, $bound:ident => $does:expr) => {
         match $stream.get_mut() {
             Self::Plain($bound) => $does,
-            Self::Tls($bound) => $does,
+            Self::Tls(tls) => {
+                tls.check_peer()?;
+                let $bound = &mut tls.stream;
+                $does
+            }
         }
     };
 }
@@ -96,7 +120,7 @@ impl AsyncWrite for Stream {
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(stream) => stream.is_write_vectored(),
-            Self::Tls(stream) => stream.is_write_vectored(),
+            Self::Tls(tls) => tls.stream.is_write_vectored(),
         }
     }
 

@@ -1,6 +1,10 @@
 //! Verification of peer certificates.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error as RustlsError,
@@ -22,6 +26,9 @@ use crate::{
     roots::Roots,
     signature,
 };
+
+/// How often a connection that is in use looks at the files. Each time costs a system call for each.
+const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Which peer certificates are accepted. The default trusts the system's CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,6 +97,49 @@ impl LoadedTrust {
             checks_host: self.checks_host,
             algorithms,
         })
+    }
+}
+
+/// Verifies the certificate of an open connection again whenever the CAs or the CRLs have changed.
+/// Otherwise a revoked one would go on receiving for as long as it stays connected.
+#[derive(Debug)]
+pub(crate) struct Recheck {
+    trust: Arc<LoadedTrust>,
+    /// What the certificate has last passed.
+    passed: Arc<Verifier>,
+    usage: Usage,
+    due: Instant,
+}
+
+impl Recheck {
+    /// Must be made before the handshake, so that it misses no change.
+    pub(crate) fn new(
+        trust: &Arc<LoadedTrust>,
+        algorithms: WebPkiSupportedAlgorithms,
+        usage: Usage,
+    ) -> Self {
+        Self {
+            trust: Arc::clone(trust),
+            passed: trust.verifier(algorithms),
+            usage,
+            due: Instant::now() + RECHECK_EVERY,
+        }
+    }
+
+    /// Fails from the time when this chain, which begins with the leaf, is no longer accepted.
+    pub(crate) fn run(&mut self, chain: &[CertificateDer<'_>]) -> Result<(), RustlsError> {
+        let now = Instant::now();
+        let Some((leaf, intermediates)) = chain.split_first().filter(|_| now >= self.due) else {
+            return Ok(());
+        };
+        let current = self.trust.verifier(self.passed.algorithms);
+        if !Arc::ptr_eq(&current.roots, &self.passed.roots)
+            || self.trust.revoked.is_some() && !Arc::ptr_eq(&current.revoked, &self.passed.revoked)
+        {
+            current.verify(leaf, intermediates, self.usage, UnixTime::now())?;
+        }
+        (self.passed, self.due) = (current, now + RECHECK_EVERY);
+        Ok(())
     }
 }
 

@@ -532,6 +532,39 @@ async fn a_broken_file_does_not_hold_back_a_revocation_or_a_new_ca_file() {
 }
 
 #[tokio::test]
+async fn a_revocation_ends_only_the_open_connections_that_it_concerns() {
+    let (files, authority) = (Files::new(), Authority::new("revokes"));
+    let ca = files.write("ca.pem", &authority.pem);
+    let server = files.signed(&authority, "server", |_| ());
+    let revoked = Some(files.write("crl.pem", &REVOKED.replace("AgEq", "AgEr")));
+    let trust = Trust {
+        revoked,
+        ..trusting(&ca)
+    };
+    let accepting = acceptor(&server, Some(trust));
+    let connect = async |serial: u64| {
+        let pair = files.signed(&authority, "client", |it| {
+            it.serial_number = Some(serial.into());
+        });
+        let connecting = connector(Some(&pair), &ca);
+        let (dialled, accepted) = sockets().await;
+        let (at_server, at_client) = tokio::join!(
+            accepting.accept(accepted),
+            connecting.connect("localhost", dialled, "x")
+        );
+        (at_server.unwrap(), at_client.unwrap())
+    };
+    let ((mut to_alice, _alice), (mut to_bob, _bob)) = (connect(7).await, connect(42).await);
+    to_bob.write_all(b"secret").await.unwrap();
+
+    fs::rename(files.write("new", REVOKED), files.0.join("crl.pem")).unwrap();
+    tokio::time::sleep(std::time::Duration::from_millis(1_100)).await;
+    let error = to_bob.write_all(b"secret").await.unwrap_err();
+    assert!(explain(&error).unwrap().contains("is revoked"));
+    to_alice.write_all(b"secret").await.unwrap();
+}
+
+#[tokio::test]
 async fn a_certificate_is_rejected_without_its_key_or_with_a_changed_byte() {
     let (files, authority) = (Files::new(), Authority::new("own"));
     let ca = files.write("ca.pem", &authority.pem);
