@@ -139,7 +139,7 @@ pub const JOB_STATUS_SINCE: u32 = 10;
 /// The backoff after an attempt's timeout is lengthened, differently for each job.
 pub const TIMEOUT_SPREAD_SINCE: u32 = 10;
 
-/// A schedule belongs to its queue, and a run that finds no room stays due.
+/// A schedule belongs to its queue.
 pub const OWNED_SCHEDULES_SINCE: u32 = 11;
 /// A put is rejected if it could not do with its unique key what it asks for.
 pub const STRICT_KEYS_SINCE: u32 = 11;
@@ -153,3 +153,9 @@ pub const FINISHED_BATCHES_SINCE: u32 = 11;
 pub const STRICT_ATTEMPTS_SINCE: u32 = 11;
 /// A sequence continues above its highest key.
 pub const ASCENDING_SEQUENCES_SINCE: u32 = 11;
+/// A run of a schedule that finds no room stays due.
+pub const POSTPONED_RUNS_SINCE: u32 = 11;
+/// The state has a founding ID.
+pub const FOUNDING_ID_SINCE: u32 = 11;
+/// A restore adds the age of its snapshot to the timestamps.
+pub const AGED_TIMESTAMPS_SINCE: u32 = 11;

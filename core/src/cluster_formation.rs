@@ -93,6 +93,8 @@ pub enum Obstacle {
     Copy(usize),
     /// It has the data of a sole voter, but the cluster has changed its members since.
     Outdated,
+    /// An operator has removed it from the cluster, and has not added it again.
+    Unwanted,
 }
 
 /// The number of voters without which the cluster of a list does not begin to serve. Otherwise a
@@ -114,6 +116,8 @@ pub struct Candidate {
     rivals: Rivals,
     /// The clusters that it has asked to remove its former member, each with that member.
     vacated: BTreeSet<(u64, NodeId)>,
+    /// Whether it asks for a seat although it was removed.
+    rejoins: bool,
 }
 
 impl Candidate {
@@ -128,7 +132,14 @@ impl Candidate {
             unlisted: BTreeSet::new(),
             rivals: Rivals::default(),
             vacated: BTreeSet::new(),
+            rejoins: false,
         }
+    }
+
+    /// With `rejoins`, a start is the operator's order to undo a removal.
+    #[must_use]
+    pub fn rejoining(self, rejoins: bool) -> Self {
+        Self { rejoins, ..self }
     }
 
     /// For a member that has stopped because of these.
@@ -307,9 +318,21 @@ impl Candidate {
                 node,
                 is_learner: seat.suffrage == Suffrage::Learner && !planted!(ForgetALearner),
             },
+            None if self.is_unwanted(&view) => return Err(Obstacle::Unwanted),
             None => Request::Add,
         };
         Ok(Step::Request(view.cluster, request))
+    }
+
+    /// Whether this cluster has removed the member whose data it has. A server that has just asked for
+    /// the removal of a later self is in the middle of replacing that.
+    fn is_unwanted(&self, view: &View) -> bool {
+        let Directory::Removed(cluster, node) = self.directory else {
+            return false;
+        };
+        let has_asked = self.vacated.iter().any(|it| it.0 == cluster);
+        let was_removed = cluster == view.cluster && view.roster.removed.contains(&node);
+        was_removed && !has_asked && !self.rejoins && !planted!(RejoinAfterARemoval)
     }
 }
 

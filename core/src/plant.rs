@@ -226,6 +226,7 @@ plants! {
     NeverHalveALimit "never-halve-a-limit" 1,
     WaitForAFreeWorker "wait-for-a-free-worker" 3,
     ForgetARemoval "forget-a-removal" 4,
+    RejoinAfterARemoval "rejoin-after-a-removal" 1,
     TrustAnyClusterAfterARemoval "trust-any-cluster-after-a-removal" 2,
     AcceptStaleProgress "accept-stale-progress" 1,
     KeepOldProgress "keep-old-progress" 1,

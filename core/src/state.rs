@@ -37,7 +37,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     answer::{Answer, AnswerBody, Fatal, SessionEvent, SessionEventBody},
-    apply_version::{REVISION_HASH_SINCE, TIMER_TURNS_SINCE, WRITE_ORDERS_SINCE},
+    apply_version::{
+        FOUNDING_ID_SINCE, REVISION_HASH_SINCE, TIMER_TURNS_SINCE, WRITE_ORDERS_SINCE,
+    },
     auth::{Caller, Permit},
     frozen::InProgress,
     history::{self, Call, Category},
@@ -409,13 +411,14 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// The log time at which an entry is due even without client commands: at the next timer, or
-    /// immediately while compacted versions remain.
+    /// The log time at which an entry is due even without client commands: at the next timer, when
+    /// grants resume after a restore, or immediately while compacted versions remain.
     pub fn next_due(&self) -> Option<LogTime> {
         if self.keyspace.has_superseded() {
             return Some(0);
         }
-        self.machine.next_due()
+        let timers = [self.machine.next_due(), self.system.grants_from];
+        timers.into_iter().flatten().min()
     }
 
     /// Applies the entry at `index`, which must be the next one. An empty entry changes nothing.
@@ -449,6 +452,10 @@ impl<M: Machine> State<M> {
             self.system.ceiling_bytes = 0;
             self.system.queue_disk = QueueDisk::default();
             self.system.generation = system::Generation::default();
+            if self.system.founding_id == 0 && self.system.apply_version() >= FOUNDING_ID_SINCE {
+                // As good as random: the entry has the leader's clock, and the digest all before it.
+                self.system.founding_id = xxh3_64_with_seed(data, self.digest).max(1);
+            }
         }
         self.applied = index;
         self.term = term;

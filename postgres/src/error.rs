@@ -36,6 +36,12 @@ pub enum Error {
     /// The relay may not use its own lock or queue, which have this name.
     #[error("the relay's user in Conclave needs readwrite for the lock and the queue `{0}`")]
     Forbidden(String),
+    /// See [`crate::adopt`].
+    #[error(
+        "this database's jobs go to another cluster; check the URL and the endpoints; if this cluster \
+         replaces that one, or the database is a copy, run `conclave postgres adopt`"
+    )]
+    OtherCluster,
     /// Another relay may have taken over.
     #[error("the lock was lost: {0}")]
     LockLost(LossReason),
@@ -45,7 +51,7 @@ impl Error {
     /// Whether this looks like an outage, rather than a wrong setting.
     pub(crate) fn is_outage(&self) -> bool {
         match self {
-            Self::Url(_) | Self::Schema(_) | Self::Forbidden(_) => false,
+            Self::Url(_) | Self::Schema(_) | Self::Forbidden(_) | Self::OtherCluster => false,
             Self::Postgres(error) => is_outage(error),
             Self::Conclave(error) => {
                 error.is_retryable() || error.may_have_applied() || error.is_no_space()

@@ -12,7 +12,8 @@
 //! - `position`: the record that makes those steps safe to repeat. `retries`: the queues whose jobs
 //!   were rejected. `metrics`: the page for Prometheus.
 //! - `invalid`: which of a queue's invalid rows are retried.
-//! - `outbox`: the calls to the functions of `schema.sql`.
+//! - `owner`: which cluster the database belongs to.
+//! - `outbox`: the calls to the functions that `schema` installs.
 //! - `connection`, `hosts`, `url`: reaching PostgreSQL. `row`: a row as a job.
 //! - `error`: [`Error`].
 
@@ -23,13 +24,16 @@ mod hosts;
 mod invalid;
 mod metrics;
 mod outbox;
+mod owner;
 mod position;
 mod relay;
 mod retries;
 mod row;
+mod schema;
 mod url;
 
 pub use connection::UrlSource;
 pub use error::Error;
-pub use outbox::MIGRATIONS;
+pub use owner::adopt;
 pub use relay::Relay;
+pub use schema::{SCHEMA_VERSION, schema_since};

@@ -1,4 +1,4 @@
-//! The relay's calls to the functions of `schema.sql`. It needs no privilege for any table.
+//! The relay's calls to the functions of the schema. It needs no privilege for any table.
 
 use std::time::{Duration, Instant};
 
@@ -10,9 +10,8 @@ use crate::{
     row::Row,
 };
 
-/// The SQL that leads from each version of the schema to the next. Version 0 is no schema.
-/// Each is one statement, `DO $conclave$ ... $conclave$`, which is safe to repeat.
-pub const MIGRATIONS: &[&str] = &[include_str!("schema.sql")];
+/// What `relay_start` reports: the last version of the schema with which older relays cannot work.
+const VERSION_NEEDED: i32 = 1;
 
 /// A put has at most 1,000 jobs, and one is the position.
 pub(crate) const ROWS_MAX: usize = 999;
@@ -46,7 +45,7 @@ pub(crate) struct Rejection {
 }
 
 pub(crate) struct Outbox {
-    connection: Connection,
+    pub(crate) connection: Connection,
     installation: String,
     /// Its name and the outbox's OID. A replica has the same, but most copies do not.
     pub(crate) database: String,
@@ -64,10 +63,10 @@ impl Outbox {
         let rows = connection.query("SELECT * FROM conclave.relay_start()", &[]);
         let row = rows.await.map_err(with_advice)?.pop();
         let row = row.ok_or_else(|| Error::Schema("the schema has no ID".to_owned()))?;
-        let (found, needed) = (row.try_get::<_, i32>("version")?, MIGRATIONS.len());
-        if usize::try_from(found) != Ok(needed) {
+        let found: i32 = row.try_get("version")?;
+        if found != VERSION_NEEDED {
             return Err(Error::Schema(format!(
-                "the schema has version {found}, but this relay needs version {needed}"
+                "the schema has version {found}, but this relay needs version {VERSION_NEEDED}"
             )));
         }
         Ok(Outbox {

@@ -18,7 +18,7 @@ use crate::{
     holder::Holder,
     metrics::Metrics,
     outbox::Outbox,
-    position,
+    owner, position,
 };
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -103,16 +103,22 @@ impl Relay {
         metrics: &Metrics,
         lifetime: Duration,
     ) -> Result<Infallible, Error> {
-        // A standby keeps no connection, which might be dead by the time it is needed.
-        let (name, database) = {
-            let outbox = Outbox::open(&self.url).await?;
-            (outbox.name(), outbox.database)
-        };
+        let outbox = Outbox::open(&self.url).await?;
         let options = SessionOptions {
             ttl: self.ttl,
             ..SessionOptions::default()
         };
         let session = state.session.insert(self.client.session(options).await?);
+        // After the session, so that the cluster serves and has its ID.
+        if !owner::claim(&self.client, &outbox).await? && !state.has_started {
+            tracing::warn!(
+                "with schema 1, nothing keeps another cluster's relay from taking these jobs; run the \
+                output of `conclave postgres schema` in this database"
+            );
+        }
+        // A standby keeps no connection, which might be dead by the time it is needed.
+        let (name, database) = (outbox.name(), outbox.database.clone());
+        drop(outbox);
         let explain = |error| {
             if is_forbidden(&error) {
                 Error::Forbidden(name.clone())
@@ -137,6 +143,7 @@ impl Relay {
         };
         let lock = lock.map_err(explain)?;
         let outbox = Outbox::open(&self.url).await?;
+        owner::claim(&self.client, &outbox).await?;
         if outbox.is_serializable {
             tracing::warn!(
                 "the relay's serializable reads can make other transactions fail; \
@@ -151,6 +158,7 @@ impl Relay {
         tokio::select! {
             failed = Box::pin(relaying) => failed,
             reason = lock.lost() => Err(Error::LockLost(reason)),
+            error = self.until_adopted(lifetime) => Err(error),
             never = self.keep_vacuuming() => match never {},
         }
     }
@@ -162,6 +170,18 @@ impl Relay {
             let outbox = Outbox::open(&self.url).await;
             if outbox.is_ok_and(|it| it.name() != lock) {
                 return Error::Schema("the schema has a new ID".to_owned());
+            }
+        }
+    }
+
+    /// Resolves once the database belongs to another cluster. It also records an ID that this cluster has
+    /// got meanwhile, with its upgrade.
+    async fn until_adopted(&self, interval: Duration) -> Error {
+        loop {
+            sleep(interval).await;
+            let claim = async { owner::claim(&self.client, &Outbox::open(&self.url).await?).await };
+            if let Err(error @ Error::OtherCluster) = claim.await {
+                return error;
             }
         }
     }

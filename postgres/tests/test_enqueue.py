@@ -163,6 +163,6 @@ def test_a_serializable_database(db: Database, relay: StartRelay) -> None:
 
 
 def test_only_later_versions_are_printed() -> None:
-    assert run(BINARY, "postgres", "schema", "--from=1") == ""
-    with pytest.raises(AssertionError, match="newest version of the schema is 1"):
-        run(BINARY, "postgres", "schema", "--from=2")
+    assert run(BINARY, "postgres", "schema", "--from=2") == ""
+    with pytest.raises(AssertionError, match="newest version of the schema is 2"):
+        run(BINARY, "postgres", "schema", "--from=3")

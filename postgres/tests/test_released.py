@@ -38,7 +38,7 @@ def upgraded(postgres: Postgres, fixture: Path, recorded: Any) -> Iterator[Datab
 def test_an_upgrade_gives_the_schema_of_a_new_installation(
     upgraded: Database, db: Database
 ) -> None:
-    """If this fails, a released migration was edited. Add another to MIGRATIONS instead."""
+    """If this fails, a released migration was edited. Add a step to schema.rs instead."""
     assert dump(upgraded, "--schema-only") == dump(db, "--schema-only")
 
 

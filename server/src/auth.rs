@@ -5,6 +5,7 @@ pub(crate) mod identity;
 pub(crate) mod issuers;
 pub(crate) mod jwt;
 pub(crate) mod logins;
+pub(crate) mod other_hosts;
 mod password_cache;
 mod password_lines;
 pub(crate) mod passwords;

@@ -3,6 +3,7 @@
 pub(crate) mod address;
 pub(crate) mod backups;
 pub(crate) mod error;
+pub(crate) mod exposure;
 pub(crate) mod issuers;
 pub(crate) mod jwt;
 pub(crate) mod keepalive;

@@ -60,7 +60,9 @@ pub fn write_presence(presence: Presence) -> Option<PeerFrame> {
 /// The snapshot of a state, without a hash, and with all job bodies marked as lost.
 pub fn export(state: FrozenState) -> io::Result<Vec<u8>> {
     let mut file = Vec::new();
-    Export::prepare([Part::Rest(Box::new(state))], 1, false)?.write(
+    let topology = crate::config::options::Options::default().founders();
+    let topology = topology.map_err(io::Error::other)?;
+    Export::prepare([Part::Rest(Box::new(state))], &topology, false)?.write(
         0,
         |wanted| Ok(vec![Err(Missing::Lost); wanted.len()]),
         |pages| io::Write::write_all(&mut file, &pages),

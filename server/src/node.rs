@@ -16,6 +16,7 @@ pub(crate) mod callers;
 pub(crate) mod context;
 pub(crate) mod event_loop;
 pub(crate) mod exports;
+mod grants;
 pub(crate) mod job_hub;
 pub(crate) mod latency;
 pub(crate) mod load;

@@ -10,13 +10,15 @@
 mod backups;
 mod error;
 mod eviction;
-mod exposure;
 pub mod formation;
 mod halt;
+mod has_run;
 mod issuers;
 mod listeners;
 mod log;
 mod memory_limit;
+pub mod preflight;
+pub(crate) mod protection;
 mod repair;
 pub mod shutdown;
 mod space;
@@ -54,7 +56,7 @@ pub use self::{
 use self::{
     halt::Halt,
     listeners::{Listener, bind_all, client_acceptors, listen_all, peer_acceptors},
-    log::{log_leader, log_start, warn_if_unreached, warn_of_absent_founders, warn_of_dangers},
+    log::{log_leader, log_start, warn_if_unreached, warn_of_absent_founders, warn_of_exposures},
     shutdown::{Requests, Shutdown},
     wiring::{open_node, run_node, serve_peers},
 };
@@ -274,7 +276,7 @@ impl Server {
         if handle.status().is_removed {
             tracing::warn!(
                 data_dir = %data_dir.display(),
-                "to rejoin, start with --members, or delete the data directory and start with --join"
+                "to rejoin, delete the data directory, and start with --members or --join"
             );
         }
         Ok(())
@@ -352,10 +354,8 @@ impl Server {
         tokio::spawn(repair::keep_repairing(Arc::clone(&context)));
         tokio::spawn(eviction::evict_stalled_readers(Arc::clone(&context)));
         let serves = std::mem::take(&mut self.serves);
-        tokio::spawn(warn_of_dangers(
-            Arc::clone(&context),
-            self.addresses.clone(),
-        ));
+        tokio::spawn(warn_of_exposures(Arc::clone(&context)));
+        tokio::spawn(has_run::note(Arc::clone(&context)));
         tokio::spawn(warn_of_absent_founders(Arc::clone(&context)));
         tokio::spawn(warn_if_unreached(Arc::clone(&context)));
         tokio::spawn(report_health(context, serves, self.phase.subscribe()));

@@ -9,6 +9,7 @@
 //!     members.json    the cluster's members, see `members`
 //!     issuer-keys.json    the last keys of each OpenID Connect issuer, see `issuer_keys`
 //!     lineage         the data directories of all members, see `peers::lineage`
+//!     release         the release that has last started here, since 0.2.0
 //!     replaced        marks a directory that replaced a lost one and must not start
 //!     restore.*, before-force/, forced    from a restore or a forced start, see `restore`
 //!     founding, founder, beside-backups    from founding a cluster with `--members`, see `founding`
@@ -65,6 +66,7 @@ pub(crate) const CHECKPOINTS: &str = "checkpoints";
 pub(crate) const PAYLOADS: &str = "payloads";
 pub(crate) const LINEAGE: &str = "lineage";
 pub(crate) const REPLACED: &str = "replaced";
+const RELEASE: &str = "release";
 /// The subdirectory in which etcd stores its data.
 const OF_ETCD: &str = "member";
 
@@ -92,6 +94,27 @@ pub fn is_new(data_dir: &Path) -> bool {
         restore::UNFINISHED,
     ];
     !signs.iter().any(|sign| data_dir.join(sign).exists())
+}
+
+/// Whether this directory has a member's state, rather than nothing or etcd's data.
+pub fn has_state(data_dir: &Path) -> bool {
+    data_dir.join(CHECKPOINTS).is_dir()
+}
+
+/// Whether a member has run in this directory, but only with a release before 0.2.0.
+pub(crate) fn is_of_earlier_release(data_dir: &Path) -> bool {
+    let has = |name| data_dir.join(name).exists();
+    has_state(data_dir) && !has(RELEASE) && !has(restore::UNSTARTED)
+}
+
+/// Records which release starts in this directory.
+pub(crate) fn note_release(data_dir: &Path) -> Result<(), StorageError> {
+    let path = data_dir.join(RELEASE);
+    let own = concat!(env!("CARGO_PKG_VERSION"), "\n").as_bytes();
+    if fs::read(&path).is_ok_and(|it| it == own) {
+        return Ok(());
+    }
+    replace_file(&path, own).map_err(failed(&path))
 }
 
 impl Storage {

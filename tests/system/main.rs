@@ -125,7 +125,9 @@ mod disks {
 /// Snapshots and restores.
 mod backups {
     mod corrupt_snapshots;
+    mod former_holders;
     mod object_storage;
+    mod ownership;
     mod pipes;
     mod snapshots;
 }
@@ -136,6 +138,7 @@ mod security {
     mod calls;
     mod issuers;
     mod jwt;
+    mod other_hosts;
     mod password_floods;
     mod restrictions;
     mod spiffe;

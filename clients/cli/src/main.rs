@@ -161,10 +161,8 @@ fn explain(error: &clap::Error) -> Result<u8, Failure> {
         _ => {
             let text = dashes::rendered(error);
             let text = text.strip_prefix("error: ").unwrap_or(&text);
-            Err(Failure {
-                code: USAGE,
-                message: text.trim_end().to_owned(),
-            })
+            output::report_lines(text.trim_end());
+            Ok(USAGE)
         }
     }
 }

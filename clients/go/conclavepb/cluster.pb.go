@@ -94,7 +94,15 @@ type StatusResponse struct {
 	// The entries of this member's --auth-issuers.
 	Issuers []*IssuerStatus `protobuf:"bytes,20,rep,name=issuers,proto3" json:"issuers,omitempty"`
 	// The member belongs to a `conclave dev` without `--data-dir`, whose data is deleted when it stops.
-	Disposable    bool `protobuf:"varint,21,opt,name=disposable,proto3" json:"disposable,omitempty"`
+	Disposable bool `protobuf:"varint,21,opt,name=disposable,proto3" json:"disposable,omitempty"`
+	// A random number that the cluster keeps through a restore on its own machines, unlike its ID. A copy
+	// that is restored elsewhere gets another. 0 before apply version 11.
+	FoundingId uint64 `protobuf:"varint,22,opt,name=founding_id,json=foundingId,proto3" json:"founding_id,omitempty"`
+	// After a restore by hand or a forced start, no lock, leadership, slot or job is granted for this many
+	// more milliseconds, so that the holders in the former cluster can stop. Otherwise 0.
+	GrantsWaitMs uint64 `protobuf:"varint,23,opt,name=grants_wait_ms,json=grantsWaitMs,proto3" json:"grants_wait_ms,omitempty"`
+	// What this member's settings leave open, and how to close it.
+	Exposures     []string `protobuf:"bytes,24,rep,name=exposures,proto3" json:"exposures,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -274,6 +282,27 @@ func (x *StatusResponse) GetDisposable() bool {
 		return x.Disposable
 	}
 	return false
+}
+
+func (x *StatusResponse) GetFoundingId() uint64 {
+	if x != nil {
+		return x.FoundingId
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetGrantsWaitMs() uint64 {
+	if x != nil {
+		return x.GrantsWaitMs
+	}
+	return 0
+}
+
+func (x *StatusResponse) GetExposures() []string {
+	if x != nil {
+		return x.Exposures
+	}
+	return nil
 }
 
 // An OpenID Connect issuer whose tokens a member accepts.
@@ -978,7 +1007,7 @@ var File_conclave_v1_cluster_proto protoreflect.FileDescriptor
 const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"\x19conclave/v1/cluster.proto\x12\vconclave.v1\x1a\x19conclave/v1/session.proto\"\x0f\n" +
-	"\rStatusRequest\"\xd3\x06\n" +
+	"\rStatusRequest\"\xb8\a\n" +
 	"\x0eStatusResponse\x123\n" +
 	"\x06header\x18\x01 \x01(\v2\x1b.conclave.v1.ResponseHeaderR\x06header\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12\x1f\n" +
@@ -1006,7 +1035,11 @@ const file_conclave_v1_cluster_proto_rawDesc = "" +
 	"\aissuers\x18\x14 \x03(\v2\x19.conclave.v1.IssuerStatusR\aissuers\x12\x1e\n" +
 	"\n" +
 	"disposable\x18\x15 \x01(\bR\n" +
-	"disposable\"\xb3\x01\n" +
+	"disposable\x12\x1f\n" +
+	"\vfounding_id\x18\x16 \x01(\x04R\n" +
+	"foundingId\x12$\n" +
+	"\x0egrants_wait_ms\x18\x17 \x01(\x04R\fgrantsWaitMs\x12\x1c\n" +
+	"\texposures\x18\x18 \x03(\tR\texposures\"\xb3\x01\n" +
 	"\fIssuerStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x1a\n" +

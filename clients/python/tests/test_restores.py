@@ -31,14 +31,14 @@ class Member:
 
     def restore(self) -> None:
         self._running.close()
-        self._snapshot("restore", "--data-dir=restored")
+        self._snapshot("restore", "--data-dir=restored", "--former-holders-stopped")
         self._start("restored")
 
     def _start(self, data: str) -> None:
         self._running.enter_context(server(self._binary, self._directory / data, self._port))
 
-    def _snapshot(self, action: str, flag: str) -> None:
-        command = [self._binary, "snapshot", action, "saved.db", flag]
+    def _snapshot(self, action: str, *flags: str) -> None:
+        command = [self._binary, "snapshot", action, "saved.db", *flags]
         subprocess.run(command, cwd=self._directory, env={}, check=True, timeout=WAIT)
 
 

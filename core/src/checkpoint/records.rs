@@ -593,6 +593,8 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         backup_ms,
         keeps_revisions,
         timestamps_floor,
+        founding_id,
+        grants_from,
     } = system;
     let counts = Body::System(CheckpointSystem {
         log_time_ms: log_time,
@@ -606,20 +608,10 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         backup_date_ms: backup_ms,
         keeps_revisions,
         timestamps_floor,
+        founding_id,
+        grants_from_ms: grants_from.unwrap_or(0),
     });
-    let members = members.into_iter().map(|(node, member)| {
-        let PublishedMember {
-            name,
-            client_urls,
-            apply_version,
-        } = member;
-        Body::Member(CheckpointMember {
-            node: node.0,
-            name,
-            client_urls,
-            apply_version,
-        })
-    });
+    let members = members.into_iter().map(member_record);
     let ended = ended.into_iter().map(ended_record);
     let forced = forced.into_values().map(forced_record);
     let users = auth
@@ -635,6 +627,20 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
     let rest = ended.chain(forced).chain(users).chain(membership);
     let rest = rest.chain(history.into_records());
     iter::once(counts).chain(members).chain(rest)
+}
+
+fn member_record((node, member): (NodeId, PublishedMember)) -> Body {
+    let PublishedMember {
+        name,
+        client_urls,
+        apply_version,
+    } = member;
+    Body::Member(CheckpointMember {
+        node: node.0,
+        name,
+        client_urls,
+        apply_version,
+    })
 }
 
 fn ended_record(ended: Ended) -> Body {

@@ -55,6 +55,12 @@ pub struct Status {
     pub auth: Arc<Auth>,
     /// The active apply version.
     pub apply_version: u32,
+    /// Tells this cluster from all others; 0 before apply version 11.
+    pub founding_id: u64,
+    /// For how much longer a restored cluster grants nothing, as of the last applied entry.
+    pub grants_wait_ms: u64,
+    /// An operator's lower bound for timestamps.
+    pub timestamps_floor: u64,
     /// The newest cluster configuration known to be committed.
     pub roster: Arc<Roster>,
     /// Whether this member was removed and should stop.
@@ -105,6 +111,9 @@ impl<M: Machine> Replica<M> {
             status.roster = Arc::clone(consensus.membership());
         }
         status.apply_version = system.apply_version();
+        status.founding_id = system.founding_id();
+        status.grants_wait_ms = system.grants_from().map_or(0, |it| it - system.log_time());
+        status.timestamps_floor = system.timestamps_floor;
         status.term = consensus.term();
         status.leader = consensus.leader();
         let (seen, last) = status.leaders_seen;

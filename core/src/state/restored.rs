@@ -29,8 +29,8 @@ use conclave_proto::internal::FinishRestore;
 use super::{Applied, State, legacy};
 use crate::{
     apply_version::{
-        FLOORS_SINCE, HISTORY_GAPS_SINCE, HISTORY_SINCE, RESTORE_NUMBERING_SINCE,
-        RESTORED_HOLDS_SINCE,
+        AGED_TIMESTAMPS_SINCE, FLOORS_SINCE, HISTORY_GAPS_SINCE, HISTORY_SINCE,
+        RESTORE_NUMBERING_SINCE, RESTORED_HOLDS_SINCE,
     },
     history::{Category, Event, RESTORED, Restore, Subject, event},
     ids::Revision,
@@ -79,7 +79,12 @@ impl<M: Machine> State<M> {
             self.keyspace.reset_to_revision(revision);
         }
         let (end, floor) = (self.system.timestamps_end, self.system.timestamps_floor);
-        self.system.timestamps_end = first_timestamp(end, floor, wall_ms);
+        let saved_ms = self.system.backup_ms;
+        let age_ms = (1..=wall_ms)
+            .contains(&saved_ms)
+            .then(|| wall_ms - saved_ms);
+        let age_ms = age_ms.filter(|_| version >= AGED_TIMESTAMPS_SINCE);
+        self.system.timestamps_end = first_timestamp(end, floor, wall_ms, age_ms);
         // Session ids are derived from this count.
         self.system.sessions_opened = revision;
         if self.system.auth.is_enabled() {
@@ -91,7 +96,6 @@ impl<M: Machine> State<M> {
             self.system.is_restoring = false;
             return self.system.history.begin(wall_ms);
         }
-        let saved_ms = self.system.backup_ms;
         let since_ms = self.note_lost_time(wall_ms);
         let native = self.sessions.iter().filter(|(_, it)| !survives_restore(it));
         for id in native.map(|(id, _)| id).collect::<Vec<_>>() {
@@ -145,12 +149,16 @@ fn revisions_per_s(revision: Revision) -> u64 {
 }
 
 /// Returns the first timestamp after a restore. `saved` is the end of the snapshot's reserved
-/// timestamps. A `floor` from the operator replaces the guess of how far the old cluster got,
-/// unless `saved` shows that the floor is too low.
-fn first_timestamp(saved: u64, floor: u64, wall_ms: u64) -> u64 {
+/// timestamps. The old cluster's have risen no faster than the clock since, so a known age of the
+/// snapshot bounds them, and puts a second restore above the first. Otherwise a `floor` from the
+/// operator replaces the guess of how far they got, unless `saved` shows that the floor is too low.
+fn first_timestamp(saved: u64, floor: u64, wall_ms: u64, age_ms: Option<u64>) -> u64 {
     let lead = oracle::first_of(oracle::LEAD_MS_MAX);
     let by_clock = oracle::first_of(wall_ms) + lead;
-    if floor != 0 && floor.saturating_add(lead) >= saved {
+    if let Some(age_ms) = age_ms {
+        let aged = saved.saturating_add(oracle::first_of(age_ms));
+        floor.max(aged).max(by_clock)
+    } else if floor != 0 && floor.saturating_add(lead) >= saved {
         floor.max(saved).max(by_clock)
     } else {
         beyond(saved, by_clock, oracle::first_of(ASSUMED_AGE_MS))
@@ -242,8 +250,16 @@ mod tests {
     fn a_plausible_floor_spares_a_snapshot_that_is_ahead_the_extra_day() {
         let hours = |hours: u64| oracle::first_of(NOW_MS + hours * 3_600_000);
         for (floor, first) in [(0, 26), (hours(1), 26), (hours(2) - 9, 2), (hours(3), 3)] {
-            assert_eq!(first_timestamp(hours(2), floor, NOW_MS), hours(first));
+            assert_eq!(first_timestamp(hours(2), floor, NOW_MS, None), hours(first));
         }
+    }
+
+    #[test]
+    fn timestamps_that_were_raised_rise_with_the_age_of_the_snapshot() {
+        let raised = oracle::first_of(NOW_MS + YEAR_MS);
+        let after = |age_ms| first_timestamp(raised, 0, NOW_MS + age_ms, Some(age_ms));
+        assert_eq!(after(1_000), raised + oracle::first_of(1_000));
+        assert_eq!(after(2 * YEAR_MS), raised + oracle::first_of(2 * YEAR_MS));
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tonic::body::Body;
 
 use crate::{
     api::routes::Routes,
+    auth::other_hosts::OtherHost,
     config::keepalive::Keepalive,
     net::{
         self, Connection, ConnectionReceiver, acceptor, batched::Batched,
@@ -126,6 +127,10 @@ async fn serve_one(
         place,
     } = connection;
     let from = acceptor::address(&stream);
+    let other_host = acceptor
+        .needs_users
+        .then(|| OtherHost::of(&stream))
+        .flatten();
     let opening = Arc::clone(&acceptor);
     let opening = async move { opening.open(stream).await };
     let opened = if acceptor.has_tls() {
@@ -140,6 +145,7 @@ async fn serve_one(
     let _count_guard = routes.count_connection();
     let routes = routes.for_connection(stream.is_tls());
     let user = acceptor.user_of(&stream);
+    let other_host = other_host.filter(|_| stream.names().is_none());
     let handle = move |request: Request<Incoming>| {
         // etcd's JSON paths have several prefixes.
         let path = request.uri().path();
@@ -152,6 +158,9 @@ async fn serve_one(
         let mut request = request.map(Body::new);
         if let Some(user) = &user {
             request.extensions_mut().insert(user.clone());
+        }
+        if let Some(host) = other_host {
+            request.extensions_mut().insert(host);
         }
         routes.handle(request)
     };

@@ -100,8 +100,12 @@ async fn unhealthy_reason(context: &ServiceContext, query: &str) -> Option<Strin
     read.err().map(|reason| format!("RANGE ERROR:{reason}"))
 }
 
-async fn metrics(State(context): State<Arc<ServiceContext>>) -> Response {
+async fn metrics(State(context): State<Arc<ServiceContext>>, headers: HeaderMap) -> Response {
     let status = context.handle.status();
+    if !status.auth.is_enabled() && browsers::is_rebound(&context.settings, &headers) {
+        let text = "the Host of this request is not this machine; list it in --host-whitelist\n";
+        return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
+    }
     let reads = async {
         tokio::join!(
             scrape::queues(&context),

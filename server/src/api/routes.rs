@@ -43,7 +43,7 @@ use crate::{
         schemas,
         services::{HEALTH, Services, with_all},
     },
-    auth::identity::CertifiedUser,
+    auth::{identity::CertifiedUser, other_hosts::OtherHost},
     budget::{Budget, stall::Last, waiting::CountGuard},
     node::context::ServiceContext,
 };
@@ -145,6 +145,7 @@ impl Routes {
                 if request.uri().path().starts_with(HEALTH) {
                     // Health checks need no user, and verifying one may require a leader.
                     request.extensions_mut().remove::<CertifiedUser>();
+                    request.extensions_mut().remove::<OtherHost>();
                 }
                 return Either::Left(Arc::clone(&self.grpc).handle(request));
             }

@@ -30,7 +30,7 @@ use tonic::{
 
 use crate::{
     api::{etcd::status, response, starting},
-    auth::identity::Identity,
+    auth::{identity::Identity, other_hosts::OtherHost},
     budget::waiting::CountGuard,
     methods::Method,
     node::{
@@ -156,12 +156,13 @@ impl Services {
     }
 
     fn identify(&self, request: Request<Body>) -> Work {
+        let is_of_other_host = request.extensions().get::<OtherHost>().is_some();
         match (&self.context, Credentials::of(&request)) {
-            (Some(context), Some(claim)) => {
+            (Some(context), claim) if claim.is_some() || is_of_other_host => {
                 let services = self.clone();
                 let context = Arc::clone(context);
                 Box::pin(async move {
-                    match claim.verify(&context).await {
+                    match caller::identify(&context, claim, is_of_other_host).await {
                         Ok(identity) => services.handle_as(identity, request).await,
                         Err(error) => Ok(rejection(&context, &request, error)),
                     }

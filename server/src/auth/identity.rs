@@ -25,6 +25,8 @@ pub(crate) struct Identity {
     pub(crate) issuer_key: Option<Arc<Key>>,
     /// The auth revision at which the credentials were verified.
     pub(crate) verified_at: u64,
+    /// For a caller of [another host](super::other_hosts), an auth revision at which there were users.
+    pub(crate) needs_users_since: Option<u64>,
 }
 
 impl Identity {
@@ -63,6 +65,14 @@ impl Identity {
             && (self.check_token().is_err() || auth.revision() >= self.verified_at && is_revoked())
     }
 
+    /// Whether it needs the cluster to have users, and authentication was disabled after its admission.
+    pub(crate) fn has_lost_users(&self, auth: &Auth) -> bool {
+        !auth.is_enabled()
+            && self
+                .needs_users_since
+                .is_some_and(|it| auth.revision() >= it)
+    }
+
     /// Fails with the reason if the token has expired, or its issuer's key is no longer trusted.
     pub(crate) fn check_token(&self) -> Result<(), String> {
         let Some(expiry_ms) = self.expiry_ms else {
@@ -95,10 +105,12 @@ pub(crate) enum CertifiedUser {
     Spiffe(Arc<str>),
     /// It has a SPIFFE URI and another URI, which SPIFFE forbids.
     Ambiguous,
+    /// It has a SPIFFE URI, and the settings do not say which name counts.
+    Undecided,
 }
 
 impl CertifiedUser {
-    /// A certificate with a SPIFFE URI never falls back to its common name. SPIRE copies a
+    /// A certificate with a SPIFFE URI logs in by its common name only on request. SPIRE copies a
     /// workload's first DNS name there, which could be `root`.
     pub(crate) fn of(names: &Names, rule: ClientCertUser) -> Option<Self> {
         let is_spiffe = |uri: &String| {
@@ -106,8 +118,9 @@ impl CertifiedUser {
             let scheme = uri.split(':').next().unwrap_or_default();
             scheme.to_ascii_lowercase().ends_with("spiffe")
         };
-        if rule == ClientCertUser::Spiffe && names.uris.iter().any(is_spiffe) {
+        if rule != ClientCertUser::CommonName && names.uris.iter().any(is_spiffe) {
             return Some(match names.uris.as_slice() {
+                _ if rule == ClientCertUser::Unset => Self::Undecided,
                 [uri] => Self::Spiffe(uri.as_str().into()),
                 _ => Self::Ambiguous,
             });
@@ -119,6 +132,12 @@ impl CertifiedUser {
         match self {
             Self::CommonName(name) => Ok(Identity::of_user(name, u64::MAX)),
             Self::Spiffe(uri) => Identity::of_declared_user(auth, uri),
+            Self::Undecided if !auth.is_enabled() => Ok(Identity::default()),
+            Self::Undecided => Err(Rejection::Invalid(
+                "a SPIFFE certificate names a user only if the server has --client-cert-user=spiffe, or \
+                 =common-name"
+                    .to_owned(),
+            )),
             Self::Ambiguous => Err(Rejection::Invalid(
                 "the certificate has a SPIFFE URI and another URI, so it names no user".to_owned(),
             )),

@@ -4,7 +4,6 @@
 use std::{
     fmt, fs,
     path::{Path, PathBuf},
-    sync::Once,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -55,7 +54,7 @@ pub(crate) struct Jwt {
     signs_with: Option<EncodingKey>,
     reads_with: DecodingKey,
     validation: Validation,
-    audience_warning: Once,
+    audience: Option<String>,
 }
 
 impl Jwt {
@@ -81,7 +80,7 @@ impl Jwt {
         };
         let mut validation = Validation::new(options.method);
         validation.leeway = 0;
-        // Like etcd, ignore the audience: external tokens may target other services too.
+        // The library would also demand one of etcd's tokens, which have none.
         validation.validate_aud = false;
         let (signs_with, reads_with) = match (own, given) {
             (Some((own, public)), given) => (Some(own), given.map_or(public, |(_, key)| key)),
@@ -94,7 +93,7 @@ impl Jwt {
             signs_with,
             reads_with,
             validation,
-            audience_warning: Once::new(),
+            audience: options.audience.clone(),
         };
         match (jwt.token("root", 1), &options.public_key) {
             (Some(token), Some(path)) if jwt.login(&token).is_err() => {
@@ -127,13 +126,9 @@ impl Jwt {
             expiry_ms: Some(claims.expiry_ms()?),
             ..Identity::of_user(claims.text("username")?, revision)
         };
-        if claims.0.contains_key("aud") {
-            self.audience_warning.call_once(|| {
-                tracing::warn!(
-                    "accepted a token that has an audience, which --auth-token=jwt ignores, so \
-                     tokens for other services log in too; --auth-issuers checks it"
-                );
-            });
+        let is_meant = |audience: &String| claims.has_audience(audience);
+        if claims.0.contains_key("aud") && !self.audience.as_ref().is_some_and(is_meant) {
+            return Err("the token is for another audience than --auth-token-audience".to_owned());
         }
         Ok(identity)
     }

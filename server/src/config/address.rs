@@ -23,6 +23,11 @@ pub enum Address {
 }
 
 impl Address {
+    /// Whether other hosts may reach a listener at this address.
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.url().is_some_and(|it| !it.is_local())
+    }
+
     /// Parses the value of a flag.
     pub(crate) fn parse(flag: &'static str, text: &str) -> Result<Self, OptionsError> {
         let (scheme, rest) = text.split_once(':').unwrap_or_default();
@@ -39,7 +44,7 @@ impl Address {
     }
 
     /// The TCP address, if it is one.
-    pub(crate) fn url(&self) -> Option<&Url> {
+    pub fn url(&self) -> Option<&Url> {
         match self {
             Self::Http(url) => Some(url),
             Self::Unix(_) | Self::Unixs(_) => None,
@@ -162,8 +167,15 @@ impl Url {
         self.with_tls(other.is_tls) == *other
     }
 
+    /// Whether only this machine can reach it.
+    fn is_local(&self) -> bool {
+        let host = self.host();
+        let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
+        host == "localhost" || host.parse().is_ok_and(is_loopback)
+    }
+
     /// Whether this is a wildcard address, which other machines cannot dial.
-    pub(crate) fn is_wildcard(&self) -> bool {
+    pub fn is_wildcard(&self) -> bool {
         let address = self.host().parse();
         address.is_ok_and(|address: IpAddr| address.is_unspecified())
     }

@@ -24,6 +24,10 @@ pub enum OptionsError {
     },
     #[error("{what}")]
     TlsSettings { what: String },
+    #[error("{what}")]
+    Unsafe { what: String },
+    #[error("--{flag} {what}")]
+    Unusable { flag: &'static str, what: String },
     #[error("--auth-token: {what}")]
     AuthToken { what: String },
     #[error(

@@ -16,6 +16,8 @@ pub struct JwtOptions {
     pub(crate) private_key: Option<PathBuf>,
     pub(crate) public_key: Option<PathBuf>,
     pub(crate) ttl: Duration,
+    /// From `--auth-token-audience`.
+    pub(crate) audience: Option<String>,
 }
 
 impl JwtOptions {
@@ -56,6 +58,7 @@ impl JwtOptions {
             private_key,
             public_key,
             ttl,
+            audience: None,
         })
     }
 }

@@ -6,7 +6,7 @@
 mod access;
 mod validate;
 
-use std::{collections::BTreeSet, path::PathBuf, thread, time::Duration};
+use std::{collections::BTreeSet, ops::RangeInclusive, path::PathBuf, thread, time::Duration};
 
 use conclave_core::{allowance::Allowance, cluster_formation::Listed, limits, replica::Retention};
 use conclave_tls::Protocol;
@@ -17,10 +17,12 @@ pub use self::{
     access::{AccessOptions, ClientCertUser, QueueNames},
     validate::{check_name, parse_member},
 };
+pub use crate::auth::other_hosts::RootPassword;
 pub use crate::config::{
     address::{Address, Url},
     backups::Backups,
     error::OptionsError,
+    exposure::TrustedNetwork,
     issuers::AuthIssuers,
     keepalive::Keepalive,
     retention::CompactionMode,
@@ -55,6 +57,8 @@ pub(super) const ELECTION_MS_MAX: u64 = 50_000;
 pub(super) const HEARTBEAT_MS_MAX: u64 = ELECTION_MS_MAX / HEARTBEATS_PER_ELECTION_MIN;
 /// A smaller limit would reject requests with maximum-length names.
 pub(super) const REQUEST_BYTES_MIN: usize = 64 << 10;
+/// The costs that bcrypt defines.
+const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 /// As in etcd; takes about 50 ms.
 const BCRYPT_COST_DEFAULT: u32 = 10;
 /// Login tokens signed by the cluster.
@@ -93,6 +97,15 @@ pub struct Options {
     pub initial_cluster_token: String,
     /// Whether to form a new single-member cluster from this member's data.
     pub force_new_cluster: bool,
+    /// Whether a restore or a forced start continues the old cluster, although it shares no member's name
+    /// and address with it.
+    pub keeps_founding: bool,
+    /// Whether a restore by hand or a forced start grants at once, since no former holder is at work.
+    pub former_holders_stopped: bool,
+    /// A file outside of the data directory, whose existence forbids founding an empty cluster.
+    pub has_run_file: Option<PathBuf>,
+    /// Whether the settings are meant for etcd, which ignores some that are otherwise rejected.
+    pub is_etcd_style: bool,
     /// Maximum number of learners (non-voting members).
     pub max_learners: u32,
     /// Periodic snapshots, if enabled.
@@ -181,6 +194,10 @@ impl Default for Options {
             initial_cluster_state: ClusterState::New,
             initial_cluster_token: "conclave-cluster".to_owned(),
             force_new_cluster: false,
+            keeps_founding: false,
+            former_holders_stopped: false,
+            has_run_file: None,
+            is_etcd_style: false,
             max_learners: 1,
             backups: None,
             max_concurrent_streams: 0,
@@ -284,6 +301,8 @@ pub struct Settings {
     pub disposable: bool,
     /// See [`Options::hold_upgrade`].
     pub hold_upgrade: bool,
+    /// See [`Options::has_run_file`].
+    pub has_run_file: Option<PathBuf>,
     /// See [`Options::max_learners`].
     pub max_learners: u32,
     /// See [`Options::backups`].

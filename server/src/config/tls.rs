@@ -256,21 +256,37 @@ impl TlsOptions {
             format!(
                 "{flag} requires --{prefix}trusted-ca-file: without it, no certificate is required"
             )
+        } else if self.trusted_ca_file.is_none() {
+            let variable = format!(
+                "CONCLAVE_{}TRUSTED_CA_FILE",
+                port.prefix().replace("peer-", "PEER_")
+            );
+            format!(
+                "{flag} would accept a certificate of any CA of this system: add {variable}=FILE"
+            )
         } else {
             return Ok(());
         };
         Err(OptionsError::TlsSettings { what })
     }
 
-    /// Validates a plaintext port: unused certificates are harmless, ignored restrictions are not.
-    pub(crate) fn check_unused(&self, port: Port) -> Result<(), OptionsError> {
-        let Some(flag) = self.restriction(port) else {
-            return Ok(());
+    /// Validates a plaintext port. etcd's scripts often name certificates that they do not use.
+    pub(crate) fn check_unused(&self, port: Port, is_etcd_style: bool) -> Result<(), OptionsError> {
+        let side = port.side();
+        let what = match self.restriction(port) {
+            Some(flag) => format!(
+                "{flag} cannot be enforced without TLS: use https in --listen-{side}-urls, or remove {flag}"
+            ),
+            None if is_etcd_style || !self.is_given() => return Ok(()),
+            None => format!(
+                "{side}s would get plaintext despite their TLS settings, since no {side} address uses https; \
+                 remove those settings, or {}",
+                match port {
+                    Port::Clients => "write https in CONCLAVE_LISTEN_CLIENT_URLS",
+                    Port::Peers => "add CONCLAVE_PEER_TLS=off until you turn it on",
+                }
+            ),
         };
-        let what = format!(
-            "{flag} cannot be enforced without TLS: use https in --listen-{}-urls, or remove {flag}",
-            port.side()
-        );
         Err(OptionsError::TlsSettings { what })
     }
 

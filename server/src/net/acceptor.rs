@@ -43,6 +43,8 @@ pub(crate) struct Acceptor {
     port: Port,
     /// Which name in a client certificate identifies a user, if any does.
     pub(crate) names_users: Option<ClientCertUser>,
+    /// Whether other hosts without a certificate are served only while the cluster has users.
+    pub(crate) needs_users: bool,
     /// `None` for clients.
     peer_check: Option<PeerCheck>,
     rejections: RejectionLog,
@@ -85,6 +87,7 @@ impl Acceptor {
             peer_check: None,
             port,
             names_users: None,
+            needs_users: false,
             rejections: RejectionLog::default(),
             metrics,
         }

@@ -57,7 +57,13 @@ fn identity() -> Identity {
 /// Rejects a user whose login has ended since the stream was opened.
 pub(crate) fn check_login(context: &ServiceContext) -> Result<(), ApiError> {
     let check = |identity: &Identity| {
-        if identity.caller.user().is_none() || !identity.is_invalid(&context.handle.status().auth) {
+        if identity.caller.user().is_none() && identity.needs_users_since.is_none() {
+            return Ok(());
+        }
+        let auth = &context.handle.status().auth;
+        if identity.has_lost_users(auth) {
+            return Err(ApiError::NoUsers);
+        } else if identity.caller.user().is_none() || !identity.is_invalid(auth) {
             return Ok(());
         }
         identity.check_token().map_err(ApiError::LoginRejected)?;
@@ -75,11 +81,13 @@ pub(crate) async fn while_logged_in<F: Future>(
     mut work: Pin<&mut F>,
 ) -> Result<F::Output, ApiError> {
     let identity = identity();
-    let is_invalid = || identity.is_invalid(&context.handle.status().auth);
-    if identity.caller == Caller::Nobody && is_invalid() {
-        // There is no login to end. The replica rejects the work as unauthenticated.
-        return Ok(work.await);
-    }
+    // Such a caller has no login to end. The replica rejects its work as unauthenticated.
+    let is_anonymous =
+        identity.caller == Caller::Nobody && identity.is_invalid(&context.handle.status().auth);
+    let is_invalid = || {
+        let auth = &context.handle.status().auth;
+        identity.has_lost_users(auth) || !is_anonymous && identity.is_invalid(auth)
+    };
     let left_ms = identity
         .expiry_ms
         .and_then(|expiry_ms| expiry_ms.checked_sub(now_ms()));
@@ -140,6 +148,43 @@ where
     tokio::spawn(sliced(at(address(), scope(identity(), work))))
 }
 
+/// Identifies a caller. One of [another host](crate::auth::other_hosts) needs the cluster to have users.
+pub(crate) async fn identify(
+    context: &ServiceContext,
+    credentials: Option<Credentials>,
+    is_of_other_host: bool,
+) -> Result<Identity, ApiError> {
+    let mut auth = Arc::clone(&context.handle.status().auth);
+    if is_of_other_host && !auth.is_enabled() {
+        // This member may only lag behind `auth enable`.
+        auth = Box::pin(newest_auth(context)).await?;
+        if !auth.is_enabled() {
+            let own = context.settings.access.root_password.as_ref();
+            return match own.zip(credentials) {
+                Some((own, Credentials::Token(token))) if own.is_in(&token).await => {
+                    Ok(Identity::default())
+                }
+                _ => Err(ApiError::NoUsers),
+            };
+        }
+    }
+    let identity = match credentials {
+        Some(credentials) => credentials.verify(context).await?,
+        None => Identity::default(),
+    };
+    Ok(Identity {
+        needs_users_since: is_of_other_host.then(|| auth.revision()),
+        ..identity
+    })
+}
+
+async fn newest_auth(context: &ServiceContext) -> Result<Arc<Auth>, ApiError> {
+    match context.read(Query::Auth).await?.body {
+        AnswerBody::Auth(auth) => Ok(auth),
+        _ => Err(ApiError::Internal("auth")),
+    }
+}
+
 /// A client's unverified credentials.
 #[derive(Debug)]
 pub(crate) enum Credentials {
@@ -177,10 +222,7 @@ impl Credentials {
         if found.is_err() {
             // This member's auth state or key may be stale. Valid credentials skip this quorum
             // read, so that a member without a quorum can still serve snapshots and status.
-            let response = context.read(Query::Auth).await?;
-            if let AnswerBody::Auth(newest) = response.body {
-                auth = newest;
-            }
+            auth = newest_auth(context).await?;
             if matches!(found, Err(Rejection::Unknown(_))) {
                 found = self.identity(context, &auth).await;
             }

@@ -33,7 +33,7 @@ use tonic::{Code, Response};
 use crate::{
     auth::logins::Logins,
     budget::{Budget, Kind, Reservation, waiting::WaitingCalls},
-    config::options::Settings,
+    config::options::{Settings, Topology},
     methods::{AccessLevel, Method},
     metrics::{Counted, Metrics},
     node::{
@@ -41,6 +41,7 @@ use crate::{
         caller,
         callers::Callers,
         exports::Exports,
+        grants,
         latency::{self, SlowLog},
         load,
         mailbox::Mailbox,
@@ -181,6 +182,11 @@ impl ServiceContext {
         load::queue_disk(&self.handle, &self.bodies.store)
     }
 
+    /// The cluster with its current members.
+    pub(crate) fn topology(&self) -> Topology {
+        self.settings.topology.with(&self.handle.status().roster)
+    }
+
     /// Whether this member is a voter.
     pub(crate) fn votes(&self) -> bool {
         self.handle
@@ -198,7 +204,9 @@ impl ServiceContext {
         &self,
         command: impl Into<ClientCommand>,
     ) -> Result<Answer, ApiError> {
-        self.submit_once_agreed(command.into(), Request::Command, None)
+        let command = command.into();
+        let patience = grants::patience_of_write(&command.body);
+        self.submit_once_agreed(command, Request::Command, None, patience)
             .await
     }
 
@@ -207,7 +215,7 @@ impl ServiceContext {
         &self,
         command: impl Into<ClientCommand>,
     ) -> Result<Answer, ApiError> {
-        self.submit_once_agreed(command.into(), Request::PriorityCommand, None)
+        self.submit_once_agreed(command.into(), Request::PriorityCommand, None, None)
             .await
     }
 
@@ -223,8 +231,9 @@ impl ServiceContext {
             Request::Command
         };
         let flow = command.command.flow();
+        let patience = grants::patience_of(&command.command);
         let body = coordinator::command(command);
-        self.submit_once_agreed(ClientCommand { body, renews }, request, flow)
+        self.submit_once_agreed(ClientCommand { body, renews }, request, flow, patience)
     }
 
     /// Runs a linearizable query.
@@ -252,7 +261,7 @@ impl ServiceContext {
     pub(crate) async fn timestamps(&self, count: u64) -> Result<Answer, ApiError> {
         caller::check_login(self)?;
         self.admit_user()?;
-        self.submit_once_agreed(count, Request::Timestamps, None)
+        self.submit_once_agreed(count, Request::Timestamps, None, None)
             .await
     }
 
@@ -272,13 +281,17 @@ impl ServiceContext {
     }
 
     /// Retries while a new cluster agrees on an apply version, which is quick if all members are
-    /// up. Until then it rejects newer request types.
+    /// up. Until then it rejects newer request types. A command that [`grants`] has a `patience`.
     async fn submit_once_agreed<T: Clone>(
         &self,
         what: T,
         request: fn(T) -> Request<Coordinator>,
         flow: Option<Flow>,
+        patience: Option<Duration>,
     ) -> Result<Answer, ApiError> {
+        if let Some(patience) = patience.filter(|_| self.handle.status().grants_wait_ms != 0) {
+            Box::pin(grants::hold(self, patience)).await?;
+        }
         let mut tries = AGREED_WITHIN_TRIES;
         while tries > 0 && self.handle.status().apply_version < APPLY_VERSION_LATEST {
             match self.ask_in(flow, request(what.clone())).await {

@@ -26,6 +26,9 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 
 /// The domain of every reason.
 pub(crate) const DOMAIN: &str = "conclave.dev";
+/// The text of [`ApiError::NoUsers`].
+pub(crate) const NO_USERS: &str = "the cluster has no users, so this server serves only its own machine; \
+    run `conclave auth enable --create-root` there, or start it with CONCLAVE_TRUSTED_NETWORK=clients";
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
@@ -96,6 +99,14 @@ pub(crate) enum ApiError {
     /// This member cannot authorize calls yet. Clients treat it like a missing leader.
     #[error("this member is catching up after its start")]
     CatchingUp,
+    /// Nothing is granted for this many more seconds. Clients treat it like a missing leader.
+    #[error(
+        "the cluster was restored, and grants nothing for another {0} s, so that former holders can stop"
+    )]
+    AwaitsFormerHolders(u64),
+    /// See [`crate::auth::other_hosts`].
+    #[error("{NO_USERS}")]
+    NoUsers,
     /// Likewise, because its data has an apply version that is not served.
     #[error(
         "this member has the data of an earlier release, and serves only once the cluster has switched \
@@ -166,9 +177,11 @@ impl ApiError {
                 Failure::OutcomeUnknown => (Code::Unavailable, "OUTCOME_UNKNOWN"),
                 Failure::ShuttingDown => (Code::Unavailable, "SHUTTING_DOWN"),
             },
-            Self::CatchingUp | Self::AwaitsVersion | Self::NoIssuerKeys(_) => {
-                (Code::Unavailable, "NOT_LEADER")
-            }
+            Self::CatchingUp
+            | Self::AwaitsVersion
+            | Self::AwaitsFormerHolders(_)
+            | Self::NoIssuerKeys(_) => (Code::Unavailable, "NOT_LEADER"),
+            Self::NoUsers => (Code::PermissionDenied, "NO_USERS"),
             Self::LoginEnded => (Code::Unavailable, "OUTCOME_UNKNOWN"),
             Self::SlowReader => (Code::ResourceExhausted, "OVERLOADED"),
             Self::Internal(_) => (Code::Internal, "INTERNAL"),
@@ -187,6 +200,7 @@ impl ApiError {
             | Self::Denied(_)
             | Self::LoginRejected(_)
             | Self::Revision(_)
+            | Self::NoUsers
             | Self::NoSpace => vec![],
             Self::Rejected(rejection) | Self::WaitEnded(rejection) => rejection.describe().details,
             Self::Blocked(_, obstacle) => vec![("obstacle", obstacle.clone())],
@@ -197,7 +211,11 @@ impl ApiError {
             Self::Failed(failure) => {
                 vec![("may_have_applied", failure.may_have_applied().to_string())]
             }
-            Self::SlowReader | Self::CatchingUp | Self::AwaitsVersion | Self::NoIssuerKeys(_) => {
+            Self::SlowReader
+            | Self::CatchingUp
+            | Self::AwaitsVersion
+            | Self::AwaitsFormerHolders(_)
+            | Self::NoIssuerKeys(_) => {
                 vec![("may_have_applied", false.to_string())]
             }
             Self::LoginEnded | Self::Internal(_) => {

@@ -1,9 +1,9 @@
 //! Periodically saves snapshots as `NAME-20261225T031500Z.db` and deletes the oldest. A member
-//! touches only files with its own name, so members can share the directory. An unusable directory
-//! fails the saves, but never the start, since several members may depend on one file server.
+//! touches only files with its own name and founding ID, so members can share the directory. An
+//! unusable directory fails the saves, but never the start, since several members may depend on one file server.
 
 use std::{
-    fs, io,
+    env, fs, io,
     os::unix::fs::MetadataExt as _,
     path::Path,
     sync::{Arc, atomic::Ordering},
@@ -20,8 +20,9 @@ use tokio::{
 
 use crate::{
     api::etcd::{self, Etcd},
-    config::backups::Backups,
+    config::{backups::Backups, error::OptionsError},
     node::{bodies::ExportReader, context::ServiceContext},
+    server::{WATCH_EVERY, is_missing},
     storage::{
         self,
         snapshot::{Draft, Export, Published, Series, Store},
@@ -34,25 +35,43 @@ const SPARED_FOR_DATA_BYTES: u64 = 512 << 20;
 /// Maximum delay before retrying a failed save. A passing failure then does not cost a whole backup
 /// interval, and a lasting one does not keep the member exporting.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
+/// How long the first backup waits for a founding ID. It covers an election.
+const ID_WITHIN: Duration = Duration::from_secs(5);
 
 impl Backups {
+    /// Fails if the settings can never work. It makes no request, and so passes during an outage.
+    pub(super) fn check(&self) -> Result<(), OptionsError> {
+        // That file may appear later in a boot.
+        let bundle = env::var("AWS_CA_BUNDLE").unwrap_or_default();
+        let lacks_bundle = !bundle.trim().is_empty() && is_missing(bundle.trim().as_ref());
+        match Store::of(&self.directory) {
+            Err(error) if !(lacks_bundle && Store::is_url(&self.directory)) => {
+                Err(OptionsError::Unusable {
+                    flag: "snapshot-dir",
+                    what: format!("{}: {error}", self.directory.display()),
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks the settings of a bucket, or creates a local directory and checks that it is writable.
     fn prepare_directory(&self) -> io::Result<()> {
         if let Store::Bucket(_) = Store::of(&self.directory)? {
             return Ok(());
         }
-        if self.directory.to_string_lossy().contains("://") {
-            tracing::warn!(
-                "--snapshot-dir looks like a URL, but only s3:// is one: it names a local directory"
-            );
-        }
         storage::make_durable(&self.directory)?;
         Ok(access(self.directory.join("."), Access::WRITE_OK)?)
     }
 
-    fn series(&self, context: &ServiceContext) -> Series {
-        let name = context.settings.name.replace('/', "_");
-        Series::new(self.directory.clone(), &name)
+    /// The files of the member with this name.
+    pub(super) fn series(&self, member: &str) -> Series {
+        Series::new(self.directory.clone(), &member.replace('/', "_"))
+    }
+
+    fn own_series(&self, context: &ServiceContext) -> Series {
+        let founding_id = context.handle.status().founding_id;
+        self.series(&context.settings.name).of_founding(founding_id)
     }
 
     /// Keeps a snapshot with job bodies from filling the disk, which may be that of the log.
@@ -89,12 +108,11 @@ impl Backups {
         bodies: ExportReader,
         permit: OwnedSemaphorePermit,
     ) -> io::Result<()> {
-        let series = self.series(context);
+        let series = self.own_series(context);
         let now = Timestamp::now();
         let path = series.make_room(now, self.keep)?;
         let mut draft = Draft::create(&path)?;
-        let cluster = context.settings.topology.cluster;
-        let export = Export::prepare(context.handle.copy_state(), cluster, false)?;
+        let export = Export::prepare(context.handle.copy_state(), &context.topology(), false)?;
         bodies.pin.narrow(export.newest_payload());
         if export.newest_payload() != 0 && !draft.is_remote() {
             let saved = series.saved().map_or(0, |it| it.len());
@@ -123,7 +141,7 @@ impl Backups {
     }
 
     fn prune(&self, context: &ServiceContext, saved: &Path) {
-        let pruned = self.series(context).prune(saved, self.keep).inspect_err(|error| {
+        let pruned = self.own_series(context).prune(saved, self.keep).inspect_err(|error| {
             tracing::error!(%error, "cannot delete old snapshots; --snapshot-keep=0 turns that off");
             note_failure(context);
         });
@@ -154,8 +172,11 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
     let Some(backups) = &context.settings.backups else {
         return;
     };
-    // The state of a member that has a rival must not become the newest backup.
-    context.peers.started().await;
+    // The state of a member that has a rival, or of a cluster that may never serve, must not become the
+    // newest backup.
+    while context.peers.voters_needed() > 0 {
+        time::sleep(WATCH_EVERY).await;
+    }
     let directory = backups.directory.display();
     // Prepare the directory only until that has succeeded: one that disappears later may have been
     // unmounted, and creating it again would put the backups on another disk.
@@ -165,21 +186,40 @@ pub(crate) async fn keep_saving(context: Arc<ServiceContext>) {
         tracing::warn!(%directory, %error, "cannot write to --snapshot-dir; each save tries again");
     }
     let mut pause = Duration::ZERO;
-    let series = backups.series(&context);
+    // A new cluster must know its ID, or it would take another's newest file for its own.
+    let has_id = || context.handle.status().founding_id != 0;
+    let is_held = context.settings.hold_upgrade;
+    context.wait_until(ID_WITHIN, || is_held || has_id()).await;
+    let series = backups.own_series(&context);
     let checking = task::spawn_blocking(move || at_low_priority(|| series.last_success()));
     if let Ok(Ok(Some(newest))) = checking.await {
         note_saved(&context, newest);
         let age = Timestamp::now().duration_since(newest).unsigned_abs();
         pause = backups.interval.saturating_sub(age);
     }
+    let mut floor = context.handle.status().timestamps_floor;
     loop {
-        time::sleep(pause).await;
+        time::timeout(pause, timestamps_raised(&context, floor))
+            .await
+            .ok();
         pause = backups.interval;
+        floor = context.handle.status().timestamps_floor;
         let saved = prepare().and_then(|()| save(Etcd(Arc::clone(&context)), backups.clone()));
         if let Err(error) = saved.await {
             tracing::error!(%directory, %error, "cannot save a snapshot");
             note_failure(&context);
             pause = pause.min(RETRY_AFTER);
+        }
+    }
+}
+
+/// Resolves after `conclave tso raise`. A restore of an earlier backup would issue lower timestamps.
+async fn timestamps_raised(context: &ServiceContext, floor: u64) {
+    loop {
+        // File names have whole seconds.
+        time::sleep(Duration::from_secs(1)).await;
+        if context.handle.status().timestamps_floor > floor {
+            return;
         }
     }
 }

@@ -5,11 +5,13 @@
 //! asks the listed servers in a `round`, and responds to them in the `lobby`. Whenever it must
 //! wait, it logs `advice`. The `founder` prepares a new cluster, and a `member` finishes what the
 //! applicant has begun, while it looks for `rivals`. `directory` and `own_name` cope with a disk
-//! and a DNS record that change after the start.
+//! and a DNS record that change after the start. `empty` says when no empty cluster is founded, and
+//! `unlisted` applies that to a server without a list.
 
 mod advice;
 mod applicant;
 mod directory;
+mod empty;
 mod founder;
 mod lobby;
 mod local_state;
@@ -17,6 +19,7 @@ mod member;
 mod own_name;
 mod rivals;
 mod round;
+mod unlisted;
 
 use std::{
     fmt,
@@ -25,6 +28,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use jiff::civil::Date;
+
+pub(super) use self::local_state::with_listed_address;
+pub use self::unlisted::{abandon_founding, check_founding, found_alone, start_unlisted};
 use self::{
     applicant::Applicant,
     local_state::LocalState,
@@ -53,14 +60,18 @@ pub struct Plan {
     pub members: Vec<String>,
     /// The snapshot from which a cluster is founded.
     pub restore_from: Option<String>,
-    /// Whether to wait, rather than found an empty cluster, beside snapshots that do not match.
+    /// Whether that snapshot may be of a cluster that had none of these servers.
+    pub restores_foreign: bool,
+    /// Whether any snapshot in the backup folders forbids founding an empty cluster.
     pub is_strict: bool,
+    /// The day on which no sign of an earlier cluster forbids that.
+    pub found_empty: Option<Date>,
+    /// Whether the server joins again after an operator has removed it.
+    pub rejoins: bool,
     /// Whether an empty cluster begins at revision 1.
     pub keeps_revisions: bool,
     /// The user and password with which to ask to become a member.
     pub login: Option<(String, String)>,
-    /// Whether a new cluster enables authentication, with that password for root.
-    pub creates_root: bool,
     /// Whether `--join` is set, which forbids founding an empty cluster.
     pub must_join: bool,
 }

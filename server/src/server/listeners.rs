@@ -96,12 +96,14 @@ pub(crate) fn client_acceptors(
         .as_ref()
         .is_some_and(|tls| tls.names_users)
         .then_some(settings.access.client_cert_user);
+    let needs_users = settings.open_client_address().is_some();
     let metrics = Arc::clone(metrics);
     Ok(move |mode| {
         let tls = tls.clone();
         let metrics = Arc::clone(&metrics);
         let mut acceptor = Acceptor::new(Port::Clients, mode, tls, metrics);
         acceptor.names_users = names_users;
+        acceptor.needs_users = needs_users;
         Arc::new(acceptor)
     })
 }

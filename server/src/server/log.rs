@@ -3,10 +3,12 @@
 use crate::{
     api::{http, native::cluster::role_name},
     config::options::{Member, Settings},
+    net::acceptor::peer_check::Kind,
     node::context::ServiceContext,
-    server::{HEALTH_EVERY, exposure, listeners::Addresses},
+    server::{HEALTH_EVERY, listeners::Addresses, protection},
 };
 use conclave_core::replica::{Role, Status};
+use conclave_tls::issue::SERVER_NAME;
 use std::{sync::Arc, time::Duration};
 use tokio::time;
 
@@ -64,13 +66,16 @@ pub(crate) async fn warn_of_absent_founders(context: Arc<ServiceContext>) {
 }
 
 /// Logs security warnings once this member knows whether authentication is enabled.
-pub(crate) async fn warn_of_dangers(context: Arc<ServiceContext>, addresses: Addresses) {
+pub(crate) async fn warn_of_exposures(context: Arc<ServiceContext>) {
     while http::is_ready(&context).await.is_err() {
         time::sleep(HEALTH_EVERY).await;
     }
     let has_users = context.handle.status().auth.is_enabled();
-    for danger in exposure::dangers(&context.settings, &addresses, has_users) {
-        tracing::warn!("{danger}");
+    for exposure in protection::exposures(&context.settings, has_users) {
+        tracing::warn!("{exposure}");
+    }
+    if let Some(exposure) = protection::excused(&context.settings, has_users) {
+        tracing::warn!("{exposure}");
     }
 }
 
@@ -90,15 +95,46 @@ pub(crate) fn log_start(settings: &Settings, addresses: &Addresses) {
         "starting"
     );
     log_idle_tls(settings);
-    for gap in exposure::certificate_gaps(settings) {
-        tracing::warn!("{gap}");
-    }
+    log_optional_certificates(settings);
+    log_shared_ca(settings);
     for url in settings.advertised_wildcards() {
         tracing::warn!(%url, "advertising an address that other machines cannot dial");
     }
 }
 
-/// As in etcd, unused certificates are only a warning.
+/// It is refused only once there are users, and the peer port can be reached.
+fn log_shared_ca(settings: &Settings) {
+    let peers = settings.peer_tls.as_ref();
+    let Some(peers) = peers.filter(|it| it.demands && !it.has_allowed_names()) else {
+        return;
+    };
+    let clients = settings.client_tls.as_ref();
+    let is_shared = clients.is_some_and(|it| it.trust.shares_ca_with(&peers.trust));
+    let name = match Kind::own(peers) {
+        Kind::Server => SERVER_NAME,
+        Kind::Other if !is_shared => return,
+        Kind::Client | Kind::Other => "NAMES",
+    };
+    tracing::warn!(
+        "the peer CA also signs client certificates: admit only members with \
+        `--peer-cert-allowed-cn {name}`, or move to a separate peer CA (docs/operating/tls.md)"
+    );
+}
+
+/// A port has addresses with and without TLS while its users move to TLS.
+fn log_optional_certificates(settings: &Settings) {
+    for (who, tls, addresses) in [
+        ("clients", &settings.client_tls, &settings.listen_client),
+        ("peers", &settings.peer_tls, &settings.listen_peer),
+    ] {
+        let demands = tls.as_ref().is_some_and(|it| it.demands);
+        for address in addresses.iter().filter(|it| demands && !it.is_tls()) {
+            tracing::warn!("{who} need no certificate at {address}, which accepts plaintext");
+        }
+    }
+}
+
+/// In etcd's style and with `--peer-tls=off`, unused certificates are only a warning.
 fn log_idle_tls(settings: &Settings) {
     for (is_idle, port) in [
         (settings.idle_client_tls, "client"),

@@ -8,16 +8,18 @@ use crate::{
     auth::{issuers::Issuers, jwt::Jwt, logins::Logins},
     config::{
         error::OptionsError,
-        options::{ClientCertUser, ClusterState, Member, Options, Settings, Topology, Url},
+        options::{
+            Backups, ClientCertUser, ClusterState, Member, Options, Settings, Topology, Url,
+        },
     },
     peers::{Dialler, joining},
-    server::{error::ServerError, listeners::bind_all, runtime},
+    server::{error::ServerError, listeners::bind_all, protection, runtime},
     storage::{self, StorageError, members, restore},
     wall_clock::now_ms,
 };
 
-/// Resolves the membership, validates the options and checks the files that they name. The caller
-/// holds the data directory lock.
+/// Resolves the membership, validates the options, and checks their files and their protection. The
+/// caller holds the data directory lock.
 pub(crate) fn settings(options: &Options) -> Result<Settings, ServerError> {
     let data_dir = options.data_dir();
     restore::move_in(&data_dir)?;
@@ -39,13 +41,18 @@ pub(crate) fn settings(options: &Options) -> Result<Settings, ServerError> {
     }
     let settings = options.validate_with(recorded)?;
     check_files(&settings)?;
+    protection::check(&settings)?;
     Ok(settings)
 }
 
-/// Checks the files that the settings name, and that their addresses are free.
+/// Checks the files that the settings name, the peer port's protection, and that the addresses are free.
 pub(crate) fn check_resources(settings: &Settings) -> Result<(), ServerError> {
     check_files(settings)?;
     logins(settings)?;
+    // Only then, since the check may replay the log, and the start makes it again.
+    if settings.open_peer_address().is_some() {
+        protection::check(settings)?;
+    }
     check_addresses(settings)
 }
 
@@ -75,7 +82,8 @@ pub(super) fn check_addresses(settings: &Settings) -> Result<(), ServerError> {
     bind_all(&settings.listen_metrics).map(drop)
 }
 
-fn check_files(settings: &Settings) -> Result<(), ServerError> {
+pub(super) fn check_files(settings: &Settings) -> Result<(), ServerError> {
+    settings.backups.iter().try_for_each(Backups::check)?;
     for (tls, dials) in [(&settings.client_tls, false), (&settings.peer_tls, true)] {
         if let Some(tls) = tls {
             tls.check_files(dials)?;
@@ -91,7 +99,7 @@ pub(crate) fn force_if_asked(
     settings: &mut Settings,
 ) -> Result<(), ServerError> {
     if restore::will_force(options) {
-        settings.topology = restore::force(settings, forced_url(options, settings)?)?;
+        settings.topology = restore::force(options, settings, forced_url(options, settings)?)?;
     } else if options.force_new_cluster {
         tracing::warn!(
             "ignoring --force-new-cluster, which was already applied: remove the flag; to force \

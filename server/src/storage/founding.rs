@@ -58,7 +58,10 @@ pub(crate) enum Seed<'a> {
         /// Whether the folder of `--restore-from` has snapshots, none of which match.
         is_beside_backups: bool,
     },
-    Snapshot(&'a Snapshot),
+    Snapshot {
+        snapshot: &'a Snapshot,
+        keeps_founding: bool,
+    },
 }
 
 /// Prepares a cluster of only this member, for [`commit`]. The caller holds the directory lock.
@@ -76,7 +79,7 @@ pub(crate) fn stage(
             keeps_revisions,
             is_beside_backups,
         } => (keeps_revisions, is_beside_backups),
-        Seed::Snapshot(_) => (false, false),
+        Seed::Snapshot { .. } => (false, false),
     };
     let cluster = topology.cluster;
     let now_ms = wall_clock::now_ms();
@@ -87,10 +90,17 @@ pub(crate) fn stage(
         .map_err(failed(path))?;
     let continuation = Continuation {
         keeps_revisions,
+        keeps_founding: matches!(
+            seed,
+            Seed::Snapshot {
+                keeps_founding: true,
+                ..
+            }
+        ),
         ..Continuation::default()
     };
     let staged = restore::stage(path, continuation, |sink, importer| {
-        let Seed::Snapshot(snapshot) = seed else {
+        let Seed::Snapshot { snapshot, .. } = seed else {
             sink(Record::System(CheckpointSystem {
                 apply_version: if settings.hold_upgrade {
                     APPLY_VERSION_SERVED_MIN

@@ -25,6 +25,7 @@ use conclave_core::{
 pub use conclave_core::log;
 use tempfile::TempDir;
 
+use crate::config::options::Options;
 pub use crate::storage::payloads::BodyCheck;
 use crate::storage::{
     self, CHECKPOINTS, StorageError, members, payloads, restore, snapshot::Export,
@@ -195,8 +196,12 @@ fn has_other_voters(log: &log::Recovered) -> bool {
 
 /// Writes a snapshot of a stopped member, marked as possibly stale. It includes the whole log,
 /// committed or not. Like [`inspect`], this leaves the directory unchanged and needs space for a
-/// checkpoint in `TMPDIR`.
-pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore::RestoreError> {
+/// checkpoint in `TMPDIR`. `approve` first gets the state's founding ID and revision.
+pub fn write_snapshot(
+    data_dir: &Path,
+    approve: impl FnOnce(u64, u64) -> io::Result<()>,
+    to: &mut dyn Write,
+) -> Result<(), restore::RestoreError> {
     let path = data_dir.to_owned();
     let directory = data_dir.join(CHECKPOINTS);
     let _lock = storage::lock_if_exists(data_dir)?;
@@ -216,8 +221,13 @@ pub fn write_snapshot(data_dir: &Path, to: &mut dyn Write) -> Result<(), restore
     let state = chosen.map_or_else(|| State::new(log.identity.cluster), State::restore);
     let store = payloads::open_to_read(data_dir)?;
     let mut state = restore::replay(data_dir, state, &log.entries, &store)?;
-    let mut export = || {
-        let export = Export::prepare(restore::parts(&mut state), log.identity.cluster, true)?;
+    // Without `members.json`, the snapshot lists only a default member.
+    let recorded = members::load(data_dir).ok().flatten();
+    let mut topology = recorded.map_or_else(|| Options::default().founders(), Ok)?;
+    topology.cluster = log.identity.cluster;
+    let export = || {
+        approve(state.system().founding_id(), state.keyspace().revision())?;
+        let export = Export::prepare(restore::parts(&mut state), &topology, true)?;
         let hash = export.write(0, |some| Ok(store.read(some)), |pages| to.write_all(&pages))?;
         to.write_all(&hash)
     };

@@ -98,6 +98,7 @@ impl Numbering {
         Continuation {
             keeps_revisions: self.revisions == Revisions::Kept,
             timestamps_floor: self.timestamps_floor,
+            ..Continuation::default()
         }
     }
 }
@@ -137,6 +138,14 @@ pub fn from_snapshot(
     restore_hashed_by(snapshot, options, numbering, || Ok(snapshot.hash.clone()))
 }
 
+/// Whether a restore with these options continues the snapshot's cluster, rather than copies it.
+pub fn keeps_founding(snapshot: &Snapshot, options: &Options) -> Result<bool, RestoreError> {
+    let founders = options.founders()?;
+    let members = founders.members().iter();
+    let shares = snapshot.shares_a_member(members.map(|it| (it.name.as_str(), &it.peer_url)));
+    Ok(snapshot.founding_id() != 0 && (shares || options.keeps_founding))
+}
+
 /// Asks for the snapshot's hash only once it has read all records.
 fn restore_hashed_by(
     snapshot: &Snapshot,
@@ -144,7 +153,13 @@ fn restore_hashed_by(
     numbering: Numbering,
     hash: impl FnOnce() -> io::Result<String>,
 ) -> Result<(Topology, Contents), RestoreError> {
-    let continuation = numbering.continuation();
+    let continuation = Continuation {
+        keeps_founding: keeps_founding(snapshot, options)?,
+        // Kept revisions are for a planned move, and etcd grants at once too.
+        awaits_former_holders: !options.former_holders_stopped
+            && numbering.revisions != Revisions::Kept,
+        ..numbering.continuation()
+    };
     let (floor, skipped) = match numbering.revisions {
         Revisions::Short => (0, 0),
         Revisions::Large => (LARGE_REVISIONS_FROM, 0),
@@ -154,14 +169,20 @@ fn restore_hashed_by(
     let version = continuation.apply_version(saved.unwrap_or(0));
     // With the hash, every input of the first checkpoint: members that differ in one must not form a cluster.
     let mut inputs = format!("{version} {floor}");
-    if continuation != Continuation::default() {
+    if continuation.chooses_numbers() {
         let Continuation {
             keeps_revisions,
             timestamps_floor,
+            ..
         } = continuation;
         inputs += &format!(" {keeps_revisions} {skipped} {timestamps_floor}");
     }
-    options.founders()?;
+    for (is_chosen, choice) in [
+        (continuation.keeps_founding, " keeps-founding"),
+        (options.former_holders_stopped, " former-holders-stopped"),
+    ] {
+        inputs.extend(is_chosen.then_some(choice));
+    }
     let path = options.data_dir();
     storage::make_durable(&path).map_err(failed(&path))?;
     let _lock = storage::lock_if_exists(&path)?;
@@ -185,6 +206,7 @@ pub(crate) fn will_force(options: &Options) -> bool {
 /// Records that a start has succeeded, and removes what an interrupted forced start has staged.
 pub(crate) fn clear_markers(options: &Options) -> Result<(), StorageError> {
     let data_dir = options.data_dir();
+    storage::note_release(&data_dir)?;
     let markers = iter::once(UNSTARTED).chain((!options.force_new_cluster).then_some(FORCED));
     let mut present = markers.map(|it| data_dir.join(it)).filter(|it| it.exists());
     present
@@ -200,20 +222,30 @@ pub(super) fn unstage(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Forms a new cluster of only this member at `peer_url`. The caller holds the directory lock.
-pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, RestoreError> {
+pub(crate) fn force(
+    options: &Options,
+    settings: &Settings,
+    peer_url: Url,
+) -> Result<Topology, RestoreError> {
     let path = &settings.data_dir;
     let name = &settings.name;
-    let no_state = || RestoreError::NoState { path: path.clone() };
-    let mut old = Storage::load(settings)?.ok_or_else(no_state)?;
-    let mut state = old.state.take().ok_or_else(no_state)?;
-    while let Some(entries) = old.evicted_after(state.applied(), path)? {
-        state = replay(path, state, &entries, &old.payloads)?;
-    }
-    let mut state = replay(path, state, &old.recovered.entries, &old.payloads)?;
+    let (old, mut state) = replay_all(settings)?;
     storage::check_hold(settings, state.system().apply_version())?;
+    let has_moved = !settings.topology.own().peer_url.is_same_endpoint(&peer_url);
+    if has_moved && !options.keeps_founding {
+        tracing::warn!(
+            "this member has another address, so its cluster is a copy, which takes over neither backups \
+             nor relays; --keep-founding would have made it the successor"
+        );
+    }
+    let continuation = Continuation {
+        keeps_founding: options.keeps_founding || !has_moved,
+        awaits_former_holders: !options.former_holders_stopped,
+        ..Continuation::default()
+    };
     let alone = vec![(name.clone(), peer_url)];
     let topology = Topology::new(name, alone, &random::random().to_string())?;
-    let (topology, ()) = stage(path, Continuation::default(), |sink, importer| {
+    let (topology, ()) = stage(path, continuation, |sink, importer| {
         payloads::copy_fresh(&state, &old.payloads, importer)?;
         Ok((read_state(&mut state, sink)?, topology, ()))
     })?;
@@ -228,6 +260,25 @@ pub(crate) fn force(settings: &Settings, peer_url: Url) -> Result<Topology, Rest
          --members or --join"
     );
     Ok(topology)
+}
+
+/// The state at the end of a member's log. The caller holds the directory lock.
+fn replay_all(settings: &Settings) -> Result<(Storage, State<Coordinator>), RestoreError> {
+    let path = &settings.data_dir;
+    let no_state = || RestoreError::NoState { path: path.clone() };
+    let mut storage = Storage::load(settings)?.ok_or_else(no_state)?;
+    let mut state = storage.state.take().ok_or_else(no_state)?;
+    while let Some(entries) = storage.evicted_after(state.applied(), path)? {
+        state = replay(path, state, &entries, &storage.payloads)?;
+    }
+    let state = replay(path, state, &storage.recovered.entries, &storage.payloads)?;
+    Ok((storage, state))
+}
+
+/// Whether authentication is enabled at the end of a member's log, if its directory can tell.
+pub(crate) fn has_users(settings: &Settings) -> Option<bool> {
+    let (_, state) = replay_all(settings).ok()?;
+    Some(state.system().auth().is_enabled())
 }
 
 /// Renames the files kept by an earlier forced start: they may be the only copy of the data.

@@ -16,6 +16,7 @@ mod first_format;
 mod header;
 mod import;
 mod medium;
+mod ownership;
 mod pipe;
 mod read_back;
 mod retention;
@@ -46,6 +47,7 @@ use conclave_proto::internal::checkpoint_record::Record;
 pub(crate) use self::export::Export;
 pub use self::{
     draft::{Draft, Saved},
+    ownership::check_replaceable,
     pipe::{Piped, link_target},
     read_back::Published,
     series::Series,
@@ -69,7 +71,7 @@ pub(crate) type Sink<'a> = &'a mut dyn FnMut(Record) -> io::Result<()>;
 pub struct Snapshot {
     file: Box<dyn Medium>,
     read_bytes: Arc<AtomicU64>,
-    lost_bodies: u64,
+    header: Header,
     /// The size of the file.
     pub bytes: u64,
     /// The hex SHA-256 of the file, excluding its trailing hash.
@@ -142,11 +144,11 @@ impl Snapshot {
         Ok(Self {
             file,
             read_bytes,
-            lost_bodies: header.lost_bodies,
             bytes,
             hash: String::new(),
             is_intact: None,
             is_possibly_stale: header.is_possibly_stale,
+            header,
         })
     }
 
@@ -224,7 +226,7 @@ impl Snapshot {
 
     /// The number of jobs whose bodies were already lost when it was saved.
     pub fn lost_bodies(&self) -> u64 {
-        self.lost_bodies
+        self.header.lost_bodies
     }
 
     /// Like [`Self::read_all`], but only verifies the payloads.

@@ -664,6 +664,8 @@ fn health_version_and_metrics_are_served_over_http_1() {
         assert_eq!(status, 200);
         assert!(metrics.contains("\nconclave_is_leader 1\n"), "{metrics}");
         assert_eq!(get(address, "/nothing").0, 404);
+        let rebound = b"GET /metrics HTTP/1.1\r\nhost: a.example\r\nconnection: close\r\n\r\n";
+        assert!(exchange(address, rebound).starts_with(b"HTTP/1.1 421"));
     }
 }
 

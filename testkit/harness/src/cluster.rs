@@ -164,6 +164,10 @@ impl Cluster {
     fn command_with(&self, node: usize, flags: &[&str]) -> Command {
         let mut command = conclave_at(&self.programs[node]);
         command.env("CONCLAVE_IO_THREADS", io_threads(node));
+        if self.programs[node] == binary() {
+            // Otherwise each forced start would delay its test by half a minute.
+            command.env("CONCLAVE_FORMER_HOLDERS_STOPPED", "true");
+        }
         self.server_flags(node, flags).add_to(command.arg("serve"));
         (self.environment)(node, &mut command);
         command.args(flags);

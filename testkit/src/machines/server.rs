@@ -47,6 +47,7 @@ impl Server {
             ),
             ("LISTEN_PEER_URLS", format!("http://{address}:2380")),
             ("MEMBERS", list_of(listed)),
+            ("TRUSTED_NETWORK", "all".to_owned()),
             ("ELECTION_TIMEOUT", ELECTION_TIMEOUT_MS.to_string()),
             ("IO_THREADS", io_threads(position.unwrap_or(0))),
         ]);

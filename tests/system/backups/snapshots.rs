@@ -217,6 +217,7 @@ async fn a_member_saves_snapshots_and_deletes_only_its_own_old_ones() {
             directory,
             "--snapshot-interval=1s",
             "--snapshot-keep=2",
+            "--restore-strict=false",
         ],
     );
     let names = eventually("two of three snapshots", || async {
@@ -254,8 +255,7 @@ async fn save_keeps_the_newest_of_its_own_files_and_list_checks_them() {
     assert!(!backups.join(killed).exists());
     fs::remove_file(backups.join(kept)).expect("a file from the future took its place");
 
-    // A run makes room first, but one that fails leaves as many as it is to keep.
-    fs::write(backups.join(kept), "").unwrap();
+    // A run that fails leaves as many as it is to keep.
     cluster.kill(0);
     let directory = cluster.own_directory();
     let failing = format!("{line} 1 --command-timeout 200ms");
@@ -319,7 +319,9 @@ async fn the_manual_rehearses_a_restore_beside_the_running_cluster() {
 
 #[tokio::test]
 async fn the_backups_of_an_empty_cluster_do_not_replace_those_with_data() {
-    let (old, new) = tokio::join!(Cluster::ready("full", 1), Cluster::ready("empty", 1));
+    // Their snapshots have no founding ID, like those of earlier releases.
+    let [old, new] = ["full", "empty"].map(|it| Cluster::start_with(it, 1, &["--hold-upgrade"]));
+    tokio::join!(old.leader(), new.leader());
     assert_eq!(old.run(["kv", "put", "a", "1"]).await.code, 0);
     let directory = new.own_directory();
     let save = async |cluster: &Cluster, what: &str| {

@@ -213,7 +213,8 @@ fn serves_observer(cluster: &Cluster, node: usize) -> bool {
     let ask = || {
         let mut connection = TcpStream::connect(("127.0.0.1", port))?;
         connection.set_read_timeout(Some(TIMEOUT))?;
-        connection.write_all(b"GET /metrics HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n")?;
+        connection
+            .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
         let mut page = String::new();
         connection.read_to_string(&mut page)?;
         std::io::Result::Ok(page)

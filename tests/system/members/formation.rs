@@ -128,7 +128,7 @@ async fn one_list_founds_a_cluster_replaces_a_disk_and_never_repeats_a_revision(
 }
 
 #[tokio::test]
-async fn a_removed_member_stays_idle_and_joins_again_at_its_next_start() {
+async fn a_removed_member_stays_idle_until_it_is_added_again() {
     let mut cluster = servers("formation-idle", 2);
     start_all(&mut cluster, 2, "--keep-revisions").await;
     assert_eq!(put(&cluster).await, 2);
@@ -136,13 +136,20 @@ async fn a_removed_member_stays_idle_and_joins_again_at_its_next_start() {
     logs(&cluster, 1, "stays idle").await;
     assert_eq!(cluster.stop(1).await, 0);
     start(&mut cluster, 1, 2, "");
+    let add = format!(
+        "member add n1 --peer-urls http://127.0.0.1:{}",
+        cluster.ports(1).1
+    );
+    logs(&cluster, 1, &add).await;
+    ok(&cluster, &add).await;
     logs(&cluster, 1, "deleted the files of the removed member").await;
     assert!(former_members(&cluster, 1).is_empty());
 
     // Its data keeps the other from founding an empty cluster, and outlives joining one.
+    let before = cluster.log(1).len();
     ok(&cluster, "member remove n1").await;
     eventually("a second removal", async || {
-        cluster.log(1).matches("stays idle").nth(1).map(drop)
+        cluster.log(1)[before..].find("stays idle")
     })
     .await;
     wipe(&mut cluster, 0);

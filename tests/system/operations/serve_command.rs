@@ -83,7 +83,7 @@ async fn wrong_serve_flags_are_usage_errors_and_create_no_files() {
         ("--initial-cluster-state joined", "--initial-cluster-state"),
         ("--cert-file x", "--cert-file"),
         ("--name", "--name"),
-        ("--election-timeout 1s", "'1s'"),
+        ("--election-timeout soon", "'soon'"),
         ("--initial-cluster default=\"http://h:1\"", "quotation"),
         ("--log-level =", "--log-level"),
         ("--log-level debugg", "debug, info, warn or error"),
@@ -164,7 +164,7 @@ async fn etcd_settings_without_effect_are_accepted() {
         reported.contains("--corrupt-check-time has no effect"),
         "{reported}"
     );
-    assert!(reported.contains("ETCD_SERVICE_PORT"), "{reported}");
+    assert!(!reported.contains("ETCD_SERVICE_PORT"), "{reported}");
     assert!(!reported.contains("ETCD_AUTO_TLS"), "{reported}");
 }
 
@@ -430,11 +430,11 @@ async fn members_with_different_initial_clusters_do_not_form_a_cluster() {
 async fn every_line_of_a_json_log_is_json() {
     let directory = Directory::new("json-log");
     let mut command = conclave();
-    // Kubernetes sets such variables for a Service. The server then fails at its address.
+    // The server warns of three settings, and then fails at its address.
     command
         .args(["serve", "--max-wals", "3", "--data-dir", "data"])
         .args(["--listen-client-urls=x", "--listen-client-urls=y"])
-        .env("CONCLAVE_SERVICE_HOST", "10.0.0.1")
+        .env("CONCLAVE_VERSION", "1")
         .env("ETCD_LOG_FORMAT", "json")
         .current_dir(directory.path());
     let ended = Process::start(directory.path(), &mut command).ended().await;
@@ -442,6 +442,6 @@ async fn every_line_of_a_json_log_is_json() {
     let lines = Vec::from_iter(ended.stderr.lines().map(parse));
     let levels = Vec::from_iter(lines.iter().map(|it| &it["level"]));
     assert_eq!(levels, ["WARN", "WARN", "WARN", "ERROR"], "{ended:?}");
-    let unknown = "ignoring unknown settings: CONCLAVE_SERVICE_HOST";
+    let unknown = "ignoring unknown settings: CONCLAVE_VERSION";
     assert_eq!(lines[1]["fields"]["message"], unknown);
 }

@@ -129,7 +129,7 @@ async fn a_mistake_anywhere_changes_nothing() {
     let cluster = start("apply-mistakes").await;
     ok(&cluster, "user add machine --no-password --user root:pw").await;
     let admin = "users: {admin: {roles: [root], password-env: SECRET}}";
-    apply(&cluster, admin, "-o json").await.json();
+    apply(&cluster, admin, "--keep-others -o json").await.json();
     let user = |entry: &str| format!("{MAIL}  {entry}");
     let grant = |entry: &str| MAIL.replace("access: write, only: 007", entry);
     for (text, says) in [
@@ -203,7 +203,7 @@ async fn a_grant_that_looks_like_a_pattern_is_made_with_a_warning() {
         let text = format!("roles: {{mail: [{{access: read, {kind}: '{name}'}}]}}");
         let line = format!("role grant mail read --{kind} {name} --user root:pw");
         for ended in [
-            apply(&cluster, &text, "").await,
+            apply(&cluster, &text, "--keep-others").await,
             cluster.run(line.split(' ')).await,
         ] {
             assert!(
@@ -212,6 +212,19 @@ async fn a_grant_that_looks_like_a_pattern_is_made_with_a_warning() {
             );
         }
     }
+}
+
+#[tokio::test]
+async fn a_user_that_the_file_lacks_and_an_empty_prefix_are_errors() {
+    let cluster = start("apply-others").await;
+    apply(&cluster, MAIL, "-o json").await.json();
+    let ended = apply(&cluster, "roles: {a: []}", "").await;
+    assert!(
+        ended.code == 1 && ended.stderr.contains("guest, mailer"),
+        "{ended:?}"
+    );
+    let grant = cluster.run("role grant a read --prefix= --user root:pw".split(' '));
+    assert!(grant.await.error_message().contains("--everything"));
 }
 
 #[tokio::test]

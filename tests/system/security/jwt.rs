@@ -3,7 +3,6 @@
 use std::{fs, process::Command};
 
 use conclave_harness::{Cluster, Directory};
-use conclave_testkit::eventually;
 use serde_json::{Value, json};
 
 use super::calls::Member;
@@ -24,7 +23,7 @@ async fn a_rejection_has_its_true_cause_and_the_signers_clock_may_be_ahead() {
         key_file.display()
     );
     let environment = move |_, command: &mut Command| {
-        command.args([&flag, "--bcrypt-cost=4"]);
+        command.args([&flag, "--bcrypt-cost=4", "--auth-token-audience=conclave"]);
     };
     let cluster = Cluster::start_in(directory, 1, Box::new(environment));
     ok(
@@ -44,19 +43,14 @@ async fn a_rejection_has_its_true_cause_and_the_signers_clock_may_be_ahead() {
         (token(json!({ "nbf": in_seconds(600) })), "valid only"),
         (token(json!({ "exp": in_seconds(-1) })), "expired"),
         (token(json!({ "username": null })), "username"),
+        (token(json!({ "aud": "vault" })), "another audience"),
         (Key::secret("", &[7; 32]).sign(&claims), "sign"),
     ] {
         member.rejects(&token, "LOGIN_OVER", cause).await;
     }
 
-    let warnings = || cluster.log(0).matches("has an audience").count();
-    assert_eq!(warnings(), 0);
-    for audience in ["vault", "other"] {
-        member
-            .try_token(&token(json!({ "aud": audience })))
-            .await
-            .unwrap();
+    for audience in [json!("conclave"), json!(["vault", "conclave"])] {
+        let token = token(json!({ "aud": audience }));
+        member.try_token(&token).await.unwrap();
     }
-    eventually("a warning", async || (warnings() > 0).then_some(())).await;
-    assert_eq!(warnings(), 1);
 }

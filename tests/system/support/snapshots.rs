@@ -17,7 +17,7 @@ pub async fn save(cluster: &Cluster, flags: &str) {
 /// Restores the saved snapshot into a stopped server's data directory.
 pub async fn fill(cluster: &Cluster, node: usize, flags: &str) {
     fs::remove_dir_all(cluster.data_dir(node)).unwrap();
-    let line = format!("snapshot restore saved --name n{node} {flags}");
+    let line = format!("snapshot restore saved --name n{node} --former-holders-stopped {flags}");
     let restored = cluster.own_directory().run(&line).await;
     assert_eq!(restored.code, 0, "{restored:?}");
 }

@@ -3,9 +3,10 @@
 //! `.ci/released` builds the released binary that these tests need.
 
 use std::{
+    ffi::OsStr,
     process::Command,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -13,16 +14,17 @@ use std::{
 
 use conclave_client::{Client, Delete, Get, KeyRange, Op, Put, Txn};
 use conclave_harness::{
-    Cluster, Directory, Environment, binary,
+    Cluster, Directory, Environment, Process, binary,
     releases::{APPLY_VERSION, LAST_APPLY_VERSION, LAST_RELEASE, UPGRADE_SWITCHES, released},
 };
-use conclave_testkit::eventually;
+use conclave_testkit::{eventually, free_ports, ready};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::support::{
     load::Load,
     members::{assert_equal, make_leader, reach_version, replace},
+    refusals::assert_start_is_refused,
 };
 
 /// Makes checkpoints frequent. Members also compare their states every 128 entries.
@@ -125,6 +127,55 @@ async fn with_one_old_member(name: &str, flags: Environment) -> Cluster {
         replace(&mut cluster, node, binary()).await;
     }
     cluster
+}
+
+#[tokio::test]
+#[ignore = ".ci/run upgrades"]
+async fn the_first_member_of_an_open_cluster_refuses_with_the_line_that_completes_the_upgrade() {
+    let (old, directory) = (&*released(LAST_RELEASE), Directory::new("open"));
+    let line = Arc::new(Mutex::new(("CONCLAVE_VERSION", "1")));
+    let variable = Arc::clone(&line);
+    let more_ports = free_ports(3);
+    let environment = Box::new(move |node: usize, command: &mut Command| {
+        let arguments = Vec::from_iter(command.get_args().map(OsStr::to_owned));
+        let at = arguments.iter().position(|it| it == "--initial-cluster");
+        command.env("CONCLAVE_MEMBERS", &arguments[at.unwrap() + 1]);
+        let open = format!("http://0.0.0.0:{}", more_ports[node]);
+        command.env("CONCLAVE_LISTEN_CLIENT_HTTP_URLS", open);
+        command.envs([*variable.lock().unwrap()]);
+    });
+    let mut cluster = Cluster::start_programs(directory, &[old; 3], environment);
+    for node in 0..3 {
+        ready(cluster.ports(node).0).await;
+    }
+    let work = Work::start(&cluster);
+    work.wait_for_progress().await;
+
+    let needed = "CONCLAVE_TRUSTED_NETWORK=clients";
+    cluster.install(2, binary());
+    let checked = Process::start(cluster.directory(), cluster.command(2).arg("--check"));
+    let checked = checked.ended().await;
+    assert!(
+        checked.code == 64 && checked.stderr.contains(needed),
+        "{checked:?}"
+    );
+    cluster.stop(2).await;
+    assert_start_is_refused(&mut cluster, 2, &[], &[needed]).await;
+    *line.lock().unwrap() = ("CONCLAVE_TRUSTED_NETWOK", "clients");
+    assert_start_is_refused(&mut cluster, 2, &[], &["CONCLAVE_TRUSTED_NETWORK?"]).await;
+    work.wait_for_progress().await;
+
+    // The old program can return, also with the line.
+    *line.lock().unwrap() = ("CONCLAVE_TRUSTED_NETWORK", "clients");
+    cluster.install(2, old);
+    cluster.spawn(2);
+    ready(cluster.ports(2).0).await;
+    for node in 0..3 {
+        replace(&mut cluster, node, binary()).await;
+        work.wait_for_progress().await;
+    }
+    reach_version(&cluster, 0, APPLY_VERSION).await;
+    work.stop_and_check(&cluster).await;
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 //! servers exit with this process, however it terminates.
 
 mod demo;
+mod inherited;
 mod ports;
 
 use clap::Args;
@@ -310,7 +311,11 @@ fn start(plan: &ServerSpec, members: &str, tls: Option<&Tls>) -> Result<Server, 
         &[]
     };
     let log = File::options().create(true).append(true).open(&plan.log)?;
-    let mut child = Command::new(env::current_exe()?)
+    let mut command = Command::new(env::current_exe()?);
+    for variable in inherited::dropped(env::vars_os().map(|(name, _)| name)) {
+        command.env_remove(variable);
+    }
+    let mut child = command
         .arg("serve")
         .args(["--name", &plan.name])
         .arg("--data-dir")
@@ -410,10 +415,9 @@ fn not_ready(plan: &ServerSpec, what: &str) -> Failure {
     let log = String::from_utf8_lossy(&log);
     let lines: Vec<&str> = log.lines().collect();
     let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
-    Failure::new(
-        GENERAL,
-        format!("server {} {what}; its log ends with:\n{tail}", plan.name),
-    )
+    let name = &plan.name;
+    output::report_lines(&format!("the log of {name} ends with:\n{tail}"));
+    Failure::new(GENERAL, format!("server {name} {what}"))
 }
 
 fn hints(servers: &[Server], environment: &Environment) -> String {

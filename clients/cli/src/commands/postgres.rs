@@ -11,7 +11,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use conclave_client::Client;
-use conclave_postgres::{Error, MIGRATIONS, Relay, UrlSource};
+use conclave_postgres::{Error, Relay, SCHEMA_VERSION, UrlSource, adopt, schema_since};
 use conclave_server::server::is_missing;
 use tokio::{net::TcpListener, time::sleep};
 
@@ -41,6 +41,14 @@ After that, it outlasts all failures until SIGTERM or SIGINT.
 Example:
   CONCLAVE_POSTGRES_URL=postgres://relay@localhost/shop conclave postgres relay";
 
+const ADOPT_HELP: &str = "\
+Run it after a cluster has been founded anew, or restored on other machines, and for a copy of a
+database. The URL is given as for the relay, but must be that of the schema's owner. Stop the other
+cluster's relays first: one that is still running notices only within a minute.
+
+Example:
+  CONCLAVE_POSTGRES_URL=postgres://owner@localhost/shop conclave postgres adopt";
+
 #[derive(Debug, Args)]
 pub(crate) struct PostgresArgs {
     #[command(subcommand)]
@@ -59,13 +67,25 @@ enum PostgresCommand {
     /// Move the jobs that transactions have committed to their queues.
     #[command(after_help = RELAY_HELP)]
     Relay(RelayArgs),
+    /// Make a database's jobs go to this cluster, instead of the one whose relay came first.
+    #[command(after_help = ADOPT_HELP)]
+    Adopt(UrlArgs),
+}
+
+#[derive(Debug, Args)]
+struct UrlArgs {
+    /// A file with the database's URL. It is read again for each connection, and so every minute.
+    #[arg(long, value_name = "FILE")]
+    url_file: Option<PathBuf>,
+    /// Catches a URL, which clap's error would quote with its password.
+    #[arg(hide = true)]
+    misplaced: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 struct RelayArgs {
-    /// A file with the database's URL. It is read again for each connection, and so every minute.
-    #[arg(long, value_name = "FILE")]
-    url_file: Option<PathBuf>,
+    #[command(flatten)]
+    url: UrlArgs,
     /// How often to look for jobs while there are none: 1ms to 1m.
     #[arg(long, default_value = "50ms", value_parser = parse_interval, value_name = "TIME")]
     poll: Duration,
@@ -81,41 +101,30 @@ struct RelayArgs {
     /// How long a connection to the database is used. Tests shorten it.
     #[arg(long, hide = true, value_parser = parse_interval)]
     connection_lifetime: Option<Duration>,
-    /// Catches a URL, which clap's error would quote with its password.
-    #[arg(hide = true)]
-    misplaced: Vec<String>,
 }
 
 pub(crate) async fn run(args: PostgresArgs, global: Global) -> Result<u8, Failure> {
     match args.what {
         PostgresCommand::Schema { from } => print_schema(from.unwrap_or(0))?,
         PostgresCommand::Relay(args) => relay(args, &global).await?,
+        PostgresCommand::Adopt(args) => {
+            let url = url_source(&args)?;
+            adopt(&connect(&global)?, &url).await.map_err(failure)?;
+            output::text("the jobs of this database now go to this cluster\n")?;
+        }
     }
     Ok(0)
 }
 
 fn print_schema(from: usize) -> Result<(), Failure> {
-    let newest = MIGRATIONS.len();
-    let unknown = format!("--from {from}: the newest version of the schema is {newest}");
-    let steps = MIGRATIONS
-        .get(from..)
-        .ok_or_else(|| Failure::new(USAGE, unknown))?;
-    Ok(output::text(&with_plain_quotes(&steps.concat()))?)
-}
-
-/// Turns `DO $conclave$ ... $conclave$` into `DO '...'`. Tools that do not know dollar quotes, such
-/// as Spring's, would split the statement at its semicolons, and join lines that must stay apart.
-fn with_plain_quotes(sql: &str) -> String {
-    let mut parts = Vec::from_iter(sql.split("$conclave$").map(str::to_owned));
-    for quoted in parts.iter_mut().skip(1).step_by(2) {
-        *quoted = quoted.replace('\'', "''");
-    }
-    parts.join("'")
+    let unknown = format!("--from {from}: the newest version of the schema is {SCHEMA_VERSION}");
+    let sql = schema_since(from).ok_or_else(|| Failure::new(USAGE, unknown))?;
+    Ok(output::text(&sql)?)
 }
 
 async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
     namespace::forbid("job queues are cluster-wide")?;
-    let url = url_source(&args)?;
+    let url = url_source(&args.url)?;
     tracing_subscriber::fmt()
         .with_writer(io::stderr)
         .with_ansi(io::stderr().is_terminal())
@@ -142,12 +151,15 @@ async fn relay(args: RelayArgs, global: &Global) -> Result<(), Failure> {
     let lifetime = args
         .connection_lifetime
         .unwrap_or(Relay::CONNECTION_LIFETIME);
-    let result = relay.run(lifetime, signals.end()).await;
-    result.map_err(|error| match error {
+    relay.run(lifetime, signals.end()).await.map_err(failure)
+}
+
+fn failure(error: Error) -> Failure {
+    match error {
         Error::Conclave(error) => error.into(),
         Error::Url(_) => Failure::new(USAGE, error.to_string()),
         _ => Failure::new(GENERAL, error.to_string()),
-    })
+    }
 }
 
 /// If `waits`, this waits for the token and the certificates, which another program may write after
@@ -175,9 +187,9 @@ fn lacks_file(global: &Global) -> bool {
     paths.any(|path| is_missing(path.as_ref()))
 }
 
-fn url_source(args: &RelayArgs) -> Result<UrlSource, Failure> {
+fn url_source(args: &UrlArgs) -> Result<UrlSource, Failure> {
     let problem = match (&args.url_file, env::var(URL_VARIABLE)) {
-        _ if !args.misplaced.is_empty() => "the relay takes no arguments",
+        _ if !args.misplaced.is_empty() => "this command takes no arguments",
         (Some(path), _) if path.to_string_lossy().contains("://") => "--url-file takes no URL",
         (Some(path), _) if path.exists() && !path.is_file() => {
             "--url-file needs a regular file, since it is read repeatedly"

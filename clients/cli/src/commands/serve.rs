@@ -3,9 +3,11 @@
 //! [`settings`] preprocesses flags and environment variables for clap, [`etcd_flags`] lists the
 //! unsupported etcd flags, [`config_file`] reads etcd's configuration file, and [`first_start`]
 //! and [`discovery`] find the other members. With [`members`], the server does that itself.
+//! [`unknown`] finds misspelled settings, [`values`] parses sizes and times, and [`check`] is `--check`.
 //! [`exit_codes`] tell a supervisor whether to start it again.
 
 mod access;
+mod check;
 mod config_file;
 mod discovery;
 mod etcd_flags;
@@ -14,6 +16,8 @@ mod first_start;
 mod members;
 pub(crate) mod settings;
 mod tls;
+mod unknown;
+mod values;
 mod yaml;
 
 use std::{
@@ -26,8 +30,14 @@ use std::{
 
 use clap::{Args, ValueEnum};
 use conclave_server::{
-    options::{Backups, ClusterState, CompactionMode, Keepalive, Options},
-    server::{Server, shutdown::Shutdown},
+    options::{
+        Backups, ClusterState, CompactionMode, Keepalive, Options, RootPassword, TrustedNetwork,
+    },
+    server::{
+        Server,
+        formation::{self, Plan},
+        shutdown::Shutdown,
+    },
     storage,
 };
 use rustix::process::{Signal, getpid, kill_process};
@@ -58,11 +68,13 @@ const HELP: &str = "\
 Flags have etcd's names and meanings, with one dash or two. Precedence: the command line,
 CONCLAVE_ variables (such as CONCLAVE_DATA_DIR), --config-file, then ETCD_ variables (such as
 ETCD_DATA_DIR); empty variables count as unset. Other etcd flags are ignored with a warning
-if they only tune, and rejected if they affect safety.
+if they only tune, and rejected if they affect safety. A misspelled setting is rejected.
 
-Example, one of three members. The same command founds the cluster, restarts the member,
-and replaces it after it has lost its disk:
-  conclave serve --name a --data-dir /var/lib/conclave \\
+A port that other hosts can reach needs users or certificates, or else --trusted-network.
+
+Example, one of three members on a network that only trusted hosts reach. The same command
+founds the cluster, restarts the member, and replaces it after it has lost its disk:
+  conclave serve --name a --data-dir /var/lib/conclave --trusted-network all \\
     --listen-client-urls http://10.0.0.1:2379 \\
     --members a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380
 
@@ -130,7 +142,7 @@ pub(crate) struct ServeArgs {
     #[arg(long, value_name = "DIR")]
     pub(crate) snapshot_dir: Option<PathBuf>,
     /// Interval between snapshots.
-    #[arg(long, default_value = "1h", value_parser = interval, value_name = "TIME", requires = "snapshot_dir")]
+    #[arg(long, default_value = "1h", value_parser = values::interval, value_name = "TIME", requires = "snapshot_dir")]
     pub(crate) snapshot_interval: Duration,
     /// Number of snapshots to keep; 0 keeps all.
     #[arg(
@@ -141,11 +153,11 @@ pub(crate) struct ServeArgs {
         requires = "snapshot_dir"
     )]
     pub(crate) snapshot_keep: NonZeroUsize,
-    /// Leader heartbeat interval, in milliseconds.
-    #[arg(long, default_value_t = 100, value_name = "MS")]
+    /// Leader heartbeat interval, in milliseconds or with a unit.
+    #[arg(long, default_value_t = 100, value_parser = values::millis, value_name = "MS")]
     pub(crate) heartbeat_interval: u64,
-    /// Election timeout, in milliseconds; defaults to 500 or five heartbeats, whichever is greater.
-    #[arg(long, value_name = "MS")]
+    /// Election timeout, likewise; defaults to 500 or five heartbeats, whichever is greater.
+    #[arg(long, value_parser = values::millis, value_name = "MS")]
     pub(crate) election_timeout: Option<u64>,
     /// Leadership moves to the healthy member with the highest priority.
     #[arg(
@@ -156,7 +168,7 @@ pub(crate) struct ServeArgs {
     )]
     pub(crate) leader_priority: u32,
     /// Maximum client request size; at most 33554432 (32 MiB).
-    #[arg(long, default_value_t = 1_572_864, value_name = "BYTES")]
+    #[arg(long, default_value_t = 1_572_864, value_parser = values::bytes::<usize>, value_name = "BYTES")]
     pub(crate) max_request_bytes: usize,
     /// Maximum operations in each list of a transaction.
     #[arg(long, default_value_t = 128, value_name = "N")]
@@ -168,25 +180,26 @@ pub(crate) struct ServeArgs {
     /// of revisions; 0 keeps all. By default 1,000,000 revisions and 10 minutes.
     #[arg(long, value_name = "AMOUNT")]
     pub(crate) auto_compaction_retention: Option<String>,
-    /// Maximum state size; 0: 2 GiB; negative: no limit.
+    /// Maximum state size, such as 8Gi; 0: 2 GiB; negative: no limit.
     #[arg(
         long,
         default_value_t = 0,
+        value_parser = values::quota,
         value_name = "BYTES",
         allow_negative_numbers = true
     )]
     pub(crate) quota_backend_bytes: i64,
     /// Disk space for the bodies of all jobs; by default 8 times the quota. With 0 they stay in memory.
-    #[arg(long, value_parser = disk_bytes, value_name = "BYTES", allow_negative_numbers = true)]
+    #[arg(long, value_parser = values::disk_bytes, value_name = "BYTES", allow_negative_numbers = true)]
     pub(crate) queue_disk_bytes: Option<u64>,
     /// Number of log entries between checkpoints; 0 for 100000, or one per KiB of state if that is more.
     #[arg(long, default_value_t = 0, value_name = "ENTRIES")]
     pub(crate) snapshot_count: u64,
-    /// Bytes of log kept for members that are down; a member that needs more gets a checkpoint.
-    #[arg(long, default_value_t = 1 << 30, value_name = "BYTES")]
+    /// Bytes of log kept for members that are down; a member that needs more gets a checkpoint. 0: 1 GiB.
+    #[arg(long, default_value_t = 1 << 30, value_parser = values::bytes::<u64>, value_name = "BYTES")]
     pub(crate) log_retention_bytes: u64,
     /// Rate limit for snapshots and for checkpoints sent to members; 0 for none, or at least 1 MiB.
-    #[arg(long, default_value_t = 0, value_parser = transfer_rate, value_name = "BYTES")]
+    #[arg(long, default_value_t = 0, value_parser = values::transfer_rate, value_name = "BYTES")]
     pub(crate) transfer_bytes_per_second: u64,
     /// Log requests that take this long, at most one per second; 0 selects the default.
     #[arg(long, default_value = "300ms", value_parser = duration::parse, value_name = "TIME")]
@@ -233,6 +246,16 @@ pub(crate) struct ServeArgs {
     /// Log format; logs go to stderr.
     #[arg(long, value_enum, default_value = "console", value_name = "FORMAT")]
     pub(crate) log_format: LogFormat,
+    /// Only check the settings, and exit with 64 if a start would refuse them. It changes nothing, and
+    /// works beside a running member.
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// Set by [`settings`] if the start is in etcd's style.
+    #[arg(long, hide = true)]
+    pub(crate) etcd_style: bool,
+    /// Replaces the default of --listen-client-urls; for the image, whose address no operator has chosen.
+    #[arg(long, hide = true, value_delimiter = ',')]
+    pub(crate) default_listen_client_urls: Vec<String>,
     /// Stop on stdin EOF; for programs that spawn servers.
     #[arg(long, hide = true)]
     pub(crate) stop_on_stdin_eof: bool,
@@ -269,9 +292,20 @@ pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
     if args.stop_on_stdin_eof {
         thread::spawn(stop_on_stdin_eof);
     }
-    if !args.formation.members.is_empty() {
-        members::run(args, global)?;
-    } else if let Some((server, shutdown)) = start(args, global)? {
+    let is_metrics_level = |it: &&str| args.metrics.eq_ignore_ascii_case(it);
+    if !args.etcd_style && !["basic", "extensive"].iter().any(is_metrics_level) {
+        return Err(Failure::new(USAGE, "--metrics must be basic or extensive"));
+    }
+    let plan = members::plan(&args, &global)?;
+    let retry = Retry(args.exit_to_retry);
+    if args.check {
+        return check::run(&options(args, &plan), &plan, &global, retry);
+    } else if !plan.members.is_empty() {
+        if args.discovery.is_given() || args.srv.domain().is_some() {
+            tracing::warn!("ignoring the discovery settings, since --members is set");
+        }
+        members::run(&options(args, &plan), &plan, retry.0)?;
+    } else if let Some((server, shutdown)) = start(args, &plan, global)? {
         server.wait(shutdown).map_err(failure)?;
     }
     Ok(0)
@@ -279,7 +313,11 @@ pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
 
 /// Starts the server. On first start, joins or discovers the cluster if configured. Returns
 /// `None` if a signal ended the wait for the other members.
-fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, Failure> {
+fn start(
+    args: ServeArgs,
+    plan: &Plan,
+    global: Global,
+) -> Result<Option<(Server, Shutdown)>, Failure> {
     let srv = args.srv.clone();
     let discovery = args.discovery.clone();
     let retry = Retry(args.exit_to_retry);
@@ -287,8 +325,13 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
         endpoints: args.join.clone(),
         ..global
     };
-    let mut options = Options::from(args);
+    let mut options = options(args, plan);
+    formation::abandon_founding(&options).map_err(failure)?;
     let is_first = storage::is_new(&options.data_dir()) && !options.force_new_cluster;
+    let founds = is_first && !plan.must_join && options.initial_cluster_state == ClusterState::New;
+    if founds {
+        formation::check_founding(&options, plan).map_err(|error| retry.failure(error))?;
+    }
     let mut added = None;
     let mut shutdown = Shutdown::on_signals();
     let discovers = is_first && cluster.endpoints.is_empty() && discovery.is_given();
@@ -307,14 +350,16 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
     } else if is_first && srv.domain().is_some() {
         runtime::run(first_start::discover(&mut options, &srv))?;
     }
-    if is_first && !discovers && options.initial_cluster_state == ClusterState::New {
+    if founds && !options.is_etcd_style {
+        formation::found_alone(&options, plan).map_err(|error| retry.failure(error))?;
+    } else if is_first && !discovers && options.initial_cluster_state == ClusterState::New {
         match first_start::await_founders(&options)? {
             Some(signals) => shutdown = signals,
             None => return Ok(None),
         }
     }
     allocator::purge_in_background();
-    let started = Server::start(&options);
+    let started = formation::start_unlisted(&options);
     // Once the member ID is stored in the data directory, the next start reuses it.
     if let Some(id) = added.filter(|_| started.is_err() && storage::is_new(&options.data_dir())) {
         runtime::run(first_start::leave(id, &cluster))?;
@@ -323,12 +368,31 @@ fn start(args: ServeArgs, global: Global) -> Result<Option<(Server, Shutdown)>, 
     Ok(Some((server, shutdown)))
 }
 
+fn options(args: ServeArgs, plan: &Plan) -> Options {
+    // In etcd's style, an address that the operator has written out is a choice.
+    let chosen = TrustedNetwork {
+        clients: args.etcd_style
+            && (!args.listen_client_urls.is_empty() || args.default_listen_client_urls.is_empty()),
+        peers: args.etcd_style,
+    };
+    let root = plan.login.as_ref().filter(|(user, _)| user == "root");
+    let root_password = root.map(|(_, password)| RootPassword(password.clone()));
+    let creates_root = args.formation.create_root;
+    let mut options = Options::from(args);
+    let access = &mut options.access;
+    access.chosen = chosen;
+    (access.root_password, access.creates_root) = (root_password, creates_root);
+    options
+}
+
 impl From<ServeArgs> for Options {
     fn from(args: ServeArgs) -> Options {
         let options = Options {
             name: args.name,
             data_dir: args.data_dir,
-            listen_client_urls: args.listen_client_urls,
+            listen_client_urls: Some(args.listen_client_urls)
+                .filter(|it| !it.is_empty())
+                .unwrap_or(args.default_listen_client_urls),
             listen_client_http_urls: args.listen_client_http_urls,
             advertise_client_urls: args.advertise_client_urls,
             listen_peer_urls: args.listen_peer_urls,
@@ -340,6 +404,10 @@ impl From<ServeArgs> for Options {
             },
             initial_cluster_token: args.initial_cluster_token,
             force_new_cluster: args.force_new_cluster,
+            keeps_founding: args.formation.keep_founding,
+            former_holders_stopped: args.formation.former_holders_stopped,
+            has_run_file: args.formation.has_run_file,
+            is_etcd_style: args.etcd_style,
             max_learners: args.max_learners,
             backups: args.snapshot_dir.map(|directory| Backups {
                 directory,
@@ -397,28 +465,6 @@ pub(crate) fn fail_at_size_limit() -> io::Result<()> {
     let runtime = Builder::new_current_thread().enable_io().build()?;
     let _inside = runtime.enter();
     signal(SignalKind::from_raw(Signal::XFSZ.as_raw())).map(drop)
-}
-
-/// Parses the snapshot interval. Snapshot file names have one-second resolution.
-fn interval(text: &str) -> Result<Duration, String> {
-    let interval = Some(duration::parse(text)?).filter(|interval| interval.as_secs() > 0);
-    interval.ok_or_else(|| "must be at least 1s".to_owned())
-}
-
-/// Parses the transfer rate. One below 1 MiB is probably in the wrong unit.
-fn transfer_rate(text: &str) -> Result<u64, &'static str> {
-    match text.parse() {
-        Ok(rate @ (0 | 1_048_576..)) => Ok(rate),
-        _ => Err("must be 0 (no limit) or at least 1048576"),
-    }
-}
-
-/// A smaller limit would leave no room for the largest job.
-fn disk_bytes(text: &str) -> Result<u64, &'static str> {
-    match text.parse() {
-        Ok(bytes @ (0 | 4_194_304..)) => Ok(bytes),
-        _ => Err("must be 0 (keep bodies in memory), or a number of bytes of at least 4194304"),
-    }
 }
 
 /// Logs to stderr.

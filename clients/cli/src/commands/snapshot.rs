@@ -17,12 +17,13 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
+use conclave_client::{Client, StatusResponse};
 use conclave_server::{
     options::Options,
     storage::{
         self, inspect,
         restore::{self, RestoreError},
-        snapshot::{Contents, Origin, Series, Snapshot, Store},
+        snapshot::{Contents, Origin, Series, Snapshot, Store, check_replaceable},
     },
 };
 use jiff::Timestamp;
@@ -79,7 +80,8 @@ file and the same flags, apart from its name, URL and directory. Without it, the
 of one: run it on ONE machine only, and let the others join with empty directories.
 
 Keys keep their revisions. New revisions, tokens and timestamps continue from the clock, and so
-above those of the old cluster. Leases are preserved; other sessions end.
+above those of the old cluster. Leases are preserved; other sessions end. Their holders may not have
+noticed, so the new cluster grants nothing for 30 seconds, or their longest TTL up to five minutes.
 
 A snapshot of 0.1.7 or later keeps its apply version if a member starts with --hold-upgrade.
 A snapshot from a pipe needs space for a temporary copy on the disk of the data directory.
@@ -126,10 +128,13 @@ struct SaveArgs {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Save NAME.db as NAME-TIME.db, such as prod-20261225T031500Z.db. Before and after, delete all but
-    /// the newest N files with such names, except those with a higher revision than the newest, and
-    /// the last of each other cluster. With 0, delete none.
+    /// the newest N files with such names, except those of other clusters, and those with a higher
+    /// revision than the newest. With 0, delete none.
     #[arg(long, value_parser = snapshots_to_keep, value_name = "N")]
     keep: Option<NonZeroUsize>,
+    /// Replace the file even if it is the backup of another cluster, or has a higher revision.
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -165,6 +170,13 @@ struct RestoreArgs {
     /// container runs again.
     #[arg(long)]
     if_empty: bool,
+    /// This cluster replaces the snapshot's, although no member keeps its name and address. It then takes
+    /// over that cluster's backups and relays. Otherwise it is a copy, as for staging.
+    #[arg(long)]
+    keep_founding: bool,
+    /// Grant at once, since no client of the old cluster holds a lock or a job any more.
+    #[arg(long)]
+    former_holders_stopped: bool,
     #[command(flatten)]
     numbering: NumberingArgs,
     /// For etcd compatibility: the log is always in the data directory.
@@ -203,11 +215,22 @@ async fn save_in_series(
         .and_then(|it| it.to_str()?.strip_suffix(SUFFIX));
     let name =
         name.ok_or_else(|| Failure::new(USAGE, "--keep needs a file name that ends in .db"))?;
-    let series = Series::new(args.file.with_file_name(""), name);
+    // Only a running cluster tells in advance. Without its ID, old files are deleted only afterwards.
+    let status = match args.data_dir {
+        Some(_) => None,
+        None => newest_status(&connect(global)?).await,
+    };
+    let founding_id = status.map_or(0, |it| it.founding_id);
+    let series = Series::new(args.file.with_file_name(""), name).of_founding(founding_id);
     let file = series
         .make_room(Timestamp::now(), keep)
         .map_err(about(&named(&args.file)))?;
-    let args = SaveArgs { file, ..args };
+    // Its name is new.
+    let args = SaveArgs {
+        file,
+        force: true,
+        ..args
+    };
     save(&args, global).await?;
     let spared = series.prune(&args.file, keep).map_err(about(
         "the snapshot is saved, but the old ones cannot be deleted (--keep 0 turns that off)",
@@ -221,12 +244,23 @@ async fn save_in_series(
 async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
     let name = named_or(&args.file, "stdout");
     let (mut target, is_stdout) = Target::open(&args.file).await.map_err(about(&name))?;
-    match &args.data_dir {
-        Some(data_dir) => {
-            let _progress = Progress::show(|| "reading the data directory".to_owned());
-            inspect::write_snapshot(data_dir, target.writer()).map_err(failed)?;
+    let checks = !args.force && matches!(target, Target::File(_));
+    let approve = |founding_id, revision| {
+        let path = Some(&args.file).filter(|_| checks);
+        path.map_or(Ok(()), |it| check_replaceable(it, founding_id, revision))
+    };
+    if let Some(data_dir) = &args.data_dir {
+        let _progress = Progress::show(|| "reading the data directory".to_owned());
+        inspect::write_snapshot(data_dir, approve, target.writer()).map_err(failed)?;
+    } else {
+        let client = connect(global)?;
+        // A partitioned member would accept the call and then fail.
+        client.find_leader().await;
+        if checks && let Some(status) = newest_status(&client).await {
+            let revision = status.header.unwrap_or_default().revision;
+            approve(status.founding_id, revision).map_err(about(&name))?;
         }
-        None => target = download(args, global, target, &name).await?,
+        target = download(args, &client, target, &name).await?;
     }
     let progress = Progress::show(|| "syncing and checking the file".to_owned());
     let (saved, warning) = target.finish().await.map_err(about(&name))?;
@@ -262,15 +296,18 @@ async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
     Ok(())
 }
 
+/// `None` if no server responds, or if they are etcd's.
+async fn newest_status(client: &Client) -> Option<StatusResponse> {
+    let statuses = client.status().await.into_iter().flat_map(|it| it.status);
+    statuses.max_by_key(|it| it.applied_index)
+}
+
 async fn download(
     args: &SaveArgs,
-    global: &Global,
+    client: &Client,
     mut target: Target,
     name: &str,
 ) -> Result<Target, Failure> {
-    let client = connect(global)?;
-    // A partitioned member would accept the call and then fail.
-    client.find_leader().await;
     let download = if args.allow_stale {
         client.snapshot_allowing_stale().await
     } else {
@@ -378,6 +415,8 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
         initial_cluster: list(args.initial_cluster),
         initial_advertise_peer_urls: list(args.initial_advertise_peer_urls),
         initial_cluster_token: args.initial_cluster_token,
+        keeps_founding: args.keep_founding,
+        former_holders_stopped: args.former_holders_stopped,
         ..Options::default()
     };
     if args.wal_dir.is_some_and(|it| !it.is_empty()) {
@@ -420,6 +459,15 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
         ));
     }
     let mut described = described(&snapshot, &contents, version);
+    if snapshot.founding_id() != 0
+        && !restore::keeps_founding(&snapshot, &options).map_err(failed)?
+    {
+        output::report_line(&format!(
+            "this is a copy, which takes over neither backups nor relays, since the snapshot has other \
+             members ({}); to replace that cluster, restore again with --keep-founding",
+            snapshot.members().join(",")
+        ));
+    }
     described["cluster_id"] = hex(topology.cluster).into();
     described["member_id"] = hex(topology.own().id.0).into();
     Ok(match format {
@@ -551,6 +599,8 @@ fn described(snapshot: &Snapshot, contents: &Contents, apply_version: Option<u32
         "possibly_stale": snapshot.is_possibly_stale,
         "lost_bodies": snapshot.lost_bodies(),
         "apply_version": apply_version,
+        "founding_id": (snapshot.founding_id() != 0).then(|| hex(snapshot.founding_id())),
+        "members": snapshot.members(),
     })
 }
 

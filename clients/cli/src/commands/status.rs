@@ -30,7 +30,8 @@ ALARMS shows NOSPACE or LOWSPACE while writes are rejected for lack of space, an
 While jobs have bodies on disk, a note shows how much of the disk they use.
 Another warns while timestamps are more than ten seconds ahead of the clock, and one for a day
 after a cluster began empty beside snapshots that --restore-from does not match. Others
-appear while a member cannot fetch an issuer's keys, or the endpoints differ in --auth-issuers.
+appear while a member cannot fetch an issuer's keys, or the endpoints differ in --auth-issuers,
+while a restored cluster grants nothing yet, and for what a member's settings leave open.
 
 Examples:
   conclave status --check
@@ -73,15 +74,18 @@ pub(crate) async fn run(global: Global) -> Result<u8, Failure> {
             for status in &statuses {
                 let wrong = status.clocks.iter().filter(|clock| is_wrong(clock));
                 wrong.for_each(|clock| report_clock_skew(clock, status));
-                for note in [disk_note(status), founding_note(status)]
-                    .into_iter()
-                    .flatten()
-                {
+                let name = &status.member_name;
+                let exposures = status.exposures.iter().map(|it| format!("{name}: {it}"));
+                let notes = [disk_note(status), founding_note(status)];
+                for note in notes.into_iter().flatten().chain(exposures) {
                     output::report_line(&note);
                 }
             }
             let notes = space_notes(&statuses).chain(timestamps_note(&statuses));
-            for note in notes.chain(issuers::notes(&statuses)) {
+            for note in notes
+                .chain(grants_note(&statuses))
+                .chain(issuers::notes(&statuses))
+            {
                 output::report_line(&note);
             }
             let newest = statuses
@@ -152,6 +156,17 @@ fn timestamps_note(all: &[&StatusResponse]) -> Option<String> {
     })?;
     let clock = format!("the clock of {}", status.member_name);
     timestamp::lead_warning(status.timestamps_ahead_ms, &clock)
+}
+
+fn grants_note(all: &[&StatusResponse]) -> Option<String> {
+    let wait_ms = all.iter().max_by_key(|it| it.applied_index)?.grants_wait_ms;
+    (wait_ms != 0).then(|| {
+        format!(
+            "the cluster was restored, and grants no lock, leadership, slot or job for another {}, so \
+             that former holders can stop",
+            duration::show(wait_ms)
+        )
+    })
 }
 
 /// Servers send 0 for an apply version that they do not know.
@@ -329,6 +344,9 @@ fn server(server: &ServerStatus) -> Value {
         "issuers": Vec::from_iter(status.issuers.iter().map(issuers::to_json)),
         "timestamps_ahead_ms": status.timestamps_ahead_ms,
         "founded_beside_backups_ms": status.founded_beside_backups_ms,
+        "founding_id": (status.founding_id != 0).then(|| hex(status.founding_id)),
+        "grants_wait_ms": status.grants_wait_ms,
+        "exposures": status.exposures,
         "clocks": status.clocks.iter().map(clock).collect::<Vec<_>>(),
         "members": status.members.iter().map(member).collect::<Vec<_>>(),
     })

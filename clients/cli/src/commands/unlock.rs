@@ -90,11 +90,11 @@ pub(crate) async fn run(args: UnlockArgs, global: Global) -> Result<u8, Failure>
         }
         Format::Table => output::text(&format!(
             "released `{}` from session {}, token {}\n",
-            args.name,
+            output::plain(&args.name),
             format!(
                 "{} {}",
                 session_hex(released.session_id),
-                released.session_name
+                output::plain(&released.session_name)
             )
             .trim_end(),
             released.token

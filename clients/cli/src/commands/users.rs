@@ -16,10 +16,11 @@ use std::{
 
 use clap::{Args, Subcommand, ValueEnum};
 use conclave_client::{Access, Error, KeyRange, Permission, Resource, Users};
+use conclave_server::options::RootPassword;
 use serde_json::{Value, json};
 
 use crate::common::{
-    connect::connect,
+    connect::{builder, connect},
     failure::{Failure, USAGE},
     global::Global,
     namespace,
@@ -96,7 +97,7 @@ pub(crate) struct UserArgs {
 enum UserCommand {
     /// Add a user.
     Add {
-        /// Username.
+        /// Username. NAME:PASSWORD also sets the password, which then shows in the process list.
         name: String,
         /// Authenticate by certificate only.
         #[arg(long)]
@@ -269,7 +270,10 @@ pub(crate) async fn auth(args: AuthArgs, global: Global) -> Result<u8, Failure> 
     let users = client.users();
     match args.what {
         AuthCommand::Enable { create_root: true } => {
-            enable_with_root(&users, root_password(&global)?).await?;
+            let password = root_password(&global)?;
+            let token = RootPassword(password.to_owned()).token();
+            let from_afar = builder(&global)?.token(&token)?.connect()?;
+            enable_with_root(&users, &from_afar.users(), password).await?;
         }
         AuthCommand::Enable { create_root: false } => users.enable().await?,
         AuthCommand::Disable => users.disable().await?,
@@ -304,8 +308,10 @@ fn check_stored_password(password: &str) -> Result<(), Failure> {
 }
 
 /// Repeats until the cluster has a majority. Each attempt continues where the last one stopped.
-async fn enable_with_root(users: &Users, password: &str) -> Result<(), Failure> {
-    let attempt = async || {
+///
+/// A member may reject other hosts while the cluster has no users. It then admits `from_afar`.
+async fn enable_with_root(users: &Users, from_afar: &Users, password: &str) -> Result<(), Failure> {
+    let attempt = async |users: &Users| {
         if users.is_enabled().await? {
             // Only root may list the users.
             return users.list().await.map(drop);
@@ -318,7 +324,13 @@ async fn enable_with_root(users: &Users, password: &str) -> Result<(), Failure> 
         users.grant(ROOT, ROOT).await?;
         users.enable().await
     };
-    when_available(attempt).await
+    when_available(async || match attempt(users).await {
+        Err(error) if error.to_string().contains("the cluster has no users") => {
+            attempt(from_afar).await
+        }
+        result => result,
+    })
+    .await
 }
 
 /// Whether a user or role has changed since it was read, as through another run of the same command.
@@ -346,9 +358,29 @@ async fn when_available<T>(
 pub(crate) async fn user(args: UserArgs, global: Global) -> Result<u8, Failure> {
     let users = connect(&global)?.users();
     match args.what {
-        UserCommand::Add { name, no_password } => {
-            let password = (!no_password).then(|| new_password(&name)).transpose()?;
-            users.add(&name, password.as_deref()).await?;
+        // The users of issuers and of SPIFFE have a colon in their names.
+        UserCommand::Add {
+            name,
+            no_password: true,
+        } => users.add(&name, None).await?,
+        UserCommand::Add { name, .. } => {
+            let (name, password) = match name.split_once(':') {
+                // As in `spiffe://example.org/shop`, whose password would be easy to guess.
+                Some((_, rest)) if rest.starts_with("//") || rest.contains(':') => {
+                    let message = "a name with a colon needs --no-password; a password with one is \
+                                   read from stdin";
+                    return Err(Failure::new(USAGE, message));
+                }
+                Some((name, password)) => {
+                    output::report_line(&format!(
+                        "the user is `{name}`, and the rest its password"
+                    ));
+                    (name, password.to_owned())
+                }
+                None => (name.as_str(), new_password(&name)?),
+            };
+            check_password(&password)?;
+            users.add(name, Some(&password)).await?;
         }
         UserCommand::Delete { name } => users.delete(&name).await?,
         UserCommand::Passwd { name } => {
@@ -397,6 +429,11 @@ pub(crate) async fn role(args: RoleArgs, global: Global) -> Result<u8, Failure> 
         RoleCommand::Add { role } => users.add_role(&role).await?,
         RoleCommand::Delete { role } => users.delete_role(&role).await?,
         RoleCommand::Grant { role, access, to } => {
+            // An unset variable in a script must not grant all keys.
+            if to.prefix.as_ref().is_some_and(|it| it.is_empty()) {
+                let message = "--prefix is empty; to grant everything, write --everything";
+                return Err(Failure::new(USAGE, message));
+            }
             let resource = to.resource();
             wildcards::warn(&role, &resource);
             users.permit(&role, access.into(), &resource).await?;

@@ -29,9 +29,11 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Writes text to stdout and flushes.
+/// Writes text to stdout and flushes. It may quote a name, so control characters other than line breaks
+/// and tabs are replaced.
 pub(crate) fn text(text: &str) -> io::Result<()> {
-    bytes(text.as_bytes())
+    let replaces = |c| is_control(c) && !matches!(c, '\n' | '\t');
+    bytes(text.replace(replaces, "\u{fffd}").as_bytes())
 }
 
 /// Writes bytes to stdout and flushes.
@@ -63,7 +65,7 @@ pub(crate) async fn unread() {
 
 /// Writes one line of JSON to stdout.
 pub(crate) fn json(value: &Value) -> io::Result<()> {
-    text(&format!("{value}\n"))
+    bytes(format!("{value}\n").as_bytes())
 }
 
 /// Writes a table to stdout, with columns as wide as their longest entry.
@@ -113,6 +115,11 @@ fn report(level: &str, message: &str) {
         });
         return report_verbatim(&format!("{line}\n"));
     }
+    report_verbatim(&format!("conclave: {}\n", plain(message)));
+}
+
+/// Like [`report_line`], for a message of several lines that quotes no other user's text.
+pub(crate) fn report_lines(message: &str) {
     let lines = Vec::from_iter(message.split('\n').map(plain));
     report_verbatim(&format!("conclave: {}\n", lines.join("\n")));
 }

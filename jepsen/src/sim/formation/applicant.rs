@@ -2,7 +2,8 @@
 
 use conclave_core::{
     cluster_formation::{
-        Candidate, Directory, Identity, Listed, Presence, Request, Step, View, voters_needed,
+        Candidate, Directory, Identity, Listed, Obstacle, Presence, Request, Step, View,
+        voters_needed,
     },
     ids::NodeId,
     roster::Roster,
@@ -34,6 +35,7 @@ impl Site {
             round: Vec::new(),
             position: 0,
             has_another_directory: false,
+            is_unwanted: false,
             witness,
         });
         self.observe();
@@ -105,7 +107,9 @@ impl Site {
 
     pub(super) fn act(&mut self, machine: usize, step: Step) -> Verdict {
         self.trace(machine, format_args!("{step:?}"));
-        self.machines[machine].process_mut().phase = Phase::Asking;
+        let process = self.machines[machine].process_mut();
+        process.phase = Phase::Asking;
+        process.is_unwanted = step == Step::Wait(Obstacle::Unwanted);
         match step {
             Step::Wait(_) => return Ok(()),
             Step::Request(cluster, request) => return self.request(machine, cluster, request),

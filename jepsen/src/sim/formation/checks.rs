@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use conclave_core::{
-    cluster_formation::{Obstacle, Presence, Step},
+    cluster_formation::{Obstacle, Presence, Request, Step},
     ids::NodeId,
 };
 
@@ -21,6 +21,7 @@ const ONE_CLUSTER: &str = "one_cluster";
 const KEEPS_DATA: &str = "keeps_data";
 const TOKENS_RISE: &str = "tokens_rise";
 const KEEPS_LEARNERS: &str = "keeps_learners";
+const STAYS_REMOVED: &str = "stays_removed";
 pub(super) const LIVENESS: &str = "liveness";
 
 /// What has happened in a run.
@@ -69,6 +70,8 @@ pub(super) struct Witness {
     is_outdated: bool,
     /// The histories that have removed a member at its request, each with that member.
     pub(super) vacated: Vec<(usize, NodeId)>,
+    /// It has asked for the removal of a member, with or without success.
+    has_asked_to_vacate: bool,
 }
 
 impl Witness {
@@ -244,15 +247,45 @@ impl Site {
 
 /// The checks.
 impl Site {
-    /// A member waits only if it has met another history of its own environment.
+    /// Whether a machine has the data of a member that is removed in all responses of this cluster.
+    fn knows_of_its_removal(&self, machine: usize, cluster: u64) -> bool {
+        let machine = &self.machines[machine];
+        let data = machine.disk.data.as_ref();
+        let Some(own) = data
+            .map(|it| &it.identity)
+            .filter(|it| it.cluster == cluster)
+        else {
+            return false;
+        };
+        machine.process().round.iter().all(|it| match &it.0 {
+            Presence::Member(view) if view.cluster == cluster => {
+                view.roster.removed.contains(&own.node)
+            }
+            _ => true,
+        })
+    }
+
+    /// A member waits only if it has met another history of its own environment, and a removed one asks
+    /// for no seat.
     pub(super) fn check_decision(&mut self, machine: usize, step: &Step) -> Verdict {
+        let was_removed =
+            matches!(step, Step::Request(it, _) if self.knows_of_its_removal(machine, *it));
         let process = self.machines[machine].process_mut();
+        process.witness.has_asked_to_vacate |=
+            matches!(step, Step::Request(_, Request::Vacate { .. }));
         process.witness.was_warned = process.witness.is_greeted;
         match step {
             Step::Wait(Obstacle::Rival(..))
                 if !process.witness.has_met_another && !process.has_another_directory =>
             {
                 broken(LIVENESS, format!("{machine} waits without a rival"))
+            }
+            Step::Request(_, Request::Add)
+                if was_removed
+                    && !process.witness.has_asked_to_vacate
+                    && !process.has_another_directory =>
+            {
+                broken(STAYS_REMOVED, format!("{machine} undoes its removal"))
             }
             _ => Ok(()),
         }

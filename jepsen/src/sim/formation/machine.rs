@@ -77,6 +77,8 @@ pub(super) struct Process {
     pub(super) position: usize,
     /// Whether a volume was mounted since it read its directory.
     pub(super) has_another_directory: bool,
+    /// Whether its log asks for `member add`.
+    pub(super) is_unwanted: bool,
     pub(super) witness: Witness,
 }
 

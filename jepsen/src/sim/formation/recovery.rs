@@ -45,9 +45,26 @@ impl Site {
             for machine in self.machines.iter_mut().filter(|it| it.is_in(&Phase::Idle)) {
                 machine.process = None;
             }
+            self.add_unwanted(&machines);
         }
         let outside = Vec::from_iter(machines.iter().filter(|it| !self.has_joined(**it)));
         broken(LIVENESS, format!("{outside:?} have not joined"))
+    }
+
+    /// Runs `member add` for a server whose log asks for that, or empties its directory while no member
+    /// serves.
+    fn add_unwanted(&mut self, machines: &[usize]) {
+        let is_unwanted = |it: &&usize| {
+            let process = self.machines[**it].process.as_ref();
+            process.is_some_and(|it| it.is_unwanted)
+        };
+        let unwanted = machines.iter().find(is_unwanted);
+        let grantor = machines.iter().find(|it| self.has_joined(**it));
+        match (unwanted, grantor) {
+            (Some(it), Some(grantor)) => self.add(*grantor, self.machines[*it].address, false),
+            (Some(it), None) => self.wipe(*it),
+            (None, _) => {}
+        }
     }
 
     /// Stops all, and corrects their DNS and lists. Returns the machines to start.

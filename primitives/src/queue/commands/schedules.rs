@@ -9,7 +9,11 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use conclave_core::{apply_version::OWNED_SCHEDULES_SINCE, limits, planted, space::Consumer};
+use conclave_core::{
+    apply_version::{OWNED_SCHEDULES_SINCE, POSTPONED_RUNS_SINCE},
+    limits, planted,
+    space::Consumer,
+};
 use conclave_proto::internal::{Horizon, JobSchedule, NewJob, QueueDates, QueueSchedule};
 use prost::Message as _;
 
@@ -162,7 +166,7 @@ impl Commands<'_, '_> {
         };
         if !is_skipped {
             let stays_due =
-                self.has_version(OWNED_SCHEDULES_SINCE) && !planted!(DropARunWithoutRoom);
+                self.has_version(POSTPONED_RUNS_SINCE) && !planted!(DropARunWithoutRoom);
             if stays_due && matches!(run, Run::Overflow) {
                 return self.postpone_run(key, schedule, run_ms);
             }

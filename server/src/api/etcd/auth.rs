@@ -91,6 +91,9 @@ calls! {
 }
 
 async fn auth_enable(etcd: &Etcd, _: AuthEnableRequest) -> Result<AuthEnableResponse, Error> {
+    if etcd.settings.admits_clients_as_peers() && !etcd.handle.status().auth.is_enabled() {
+        return Err(Error::SharedCa);
+    }
     let key = random::random_key();
     let header = change(etcd, Change::Enable(key)).await?;
     tracing::info!("authentication enabled");
@@ -119,7 +122,7 @@ pub(crate) async fn create_root(etcd: &Etcd, password: &str) -> Result<(), Error
 
 async fn auth_disable(etcd: &Etcd, _: AuthDisableRequest) -> Result<AuthDisableResponse, Error> {
     let header = change(etcd, Change::Disable(true)).await?;
-    tracing::warn!("authentication disabled: all clients have full access");
+    tracing::warn!("authentication disabled: every client that is served has full access");
     Ok(AuthDisableResponse { header })
 }
 

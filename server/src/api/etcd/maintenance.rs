@@ -208,12 +208,10 @@ async fn defragment(etcd: &Etcd) -> Result<DefragmentResponse, Error> {
     let packs = 0..=store.newest_pack();
     store.condemn(packs.clone());
     until(etcd, || !store.has_condemned(packs.clone())).await?;
-    tracing::info!(checkpoint = handle.checkpoint(), "defragmented");
     if store.usage().missing > 0 {
-        tracing::warn!(
-            "files with missing job bodies were not rewritten, so nothing in them was erased"
-        );
+        return Err(Error::BodiesNotErased);
     }
+    tracing::info!(checkpoint = handle.checkpoint(), "defragmented");
     Ok(DefragmentResponse::default())
 }
 

@@ -76,10 +76,10 @@ async fn export(
     let parts = etcd.handle.copy_state().into_iter();
     let to = blobs.clone();
     let parts = parts.take_while(move |_| !to.is_closed());
-    let cluster = etcd.settings.topology.cluster;
+    let topology = etcd.topology();
     // Hold the permit while the copy exists, even if the call is dropped.
     let (permit, export) =
-        run(move || Ok((permit, Export::prepare(parts, cluster, is_stale)?))).await?;
+        run(move || Ok((permit, Export::prepare(parts, &topology, is_stale)?))).await?;
     bodies.pin.narrow(export.newest_payload());
     // Check again: this member's users may have changed since the call was admitted.
     let auth = Arc::clone(&etcd.handle.status().auth);

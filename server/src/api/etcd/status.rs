@@ -77,6 +77,10 @@ pub(crate) enum Error {
     SessionExpired,
     /// The lease contends for both a lock and an election of the same name.
     OtherContender,
+    /// Defragmenting has not erased all that it should. Not an etcd error.
+    BodiesNotErased,
+    /// Users would not protect the data. Not an etcd error.
+    SharedCa,
     /// The proclaimed value looks like a native lock's. Not an etcd error.
     ValueOfLock,
     NobodyElected,
@@ -131,9 +135,10 @@ impl From<AuthError> for Error {
 impl From<ApiError> for Error {
     fn from(shared: ApiError) -> Self {
         match shared {
-            ApiError::CatchingUp | ApiError::AwaitsVersion | ApiError::NoIssuerKeys(_) => {
-                Self::Behind
-            }
+            ApiError::CatchingUp
+            | ApiError::AwaitsVersion
+            | ApiError::AwaitsFormerHolders(_)
+            | ApiError::NoIssuerKeys(_) => Self::Behind,
             ApiError::LoginRejected(_) => Self::Api(Denied::LoginOver.into()),
             ApiError::Revision(error) => Self::Revision(error),
             shared @ (ApiError::Invalid(_)
@@ -150,6 +155,7 @@ impl From<ApiError> for Error {
             | ApiError::WaitEnded(_)
             | ApiError::Blocked(..)
             | ApiError::NoSpace
+            | ApiError::NoUsers
             | ApiError::Failed(_)
             | ApiError::SlowReader
             | ApiError::Internal(_)) => Self::Api(shared),
@@ -241,6 +247,14 @@ impl Error {
             Self::WritesPostponed => (
                 Code::FailedPrecondition,
                 "etcdserver: cannot defragment, since the disk is full or unreadable; retry ten seconds after fixing that",
+            ),
+            Self::BodiesNotErased => (
+                Code::FailedPrecondition,
+                "etcdserver: files with a missing or corrupt job body were not rewritten, so nothing in them was erased; retry once `conclave status` shows none, or cancel those jobs",
+            ),
+            Self::SharedCa => (
+                Code::FailedPrecondition,
+                "etcdserver: one CA signs the certificates of clients and of peers, so any user could join as a member; first set CONCLAVE_PEER_CERT_ALLOWED_CN on all members, or CONCLAVE_TRUSTED_NETWORK=peers",
             ),
             Self::NoSuchAlarm => (
                 Code::Unimplemented,
@@ -397,6 +411,7 @@ fn api_error(error: &ApiError) -> (Code, &'static str) {
             Code::ResourceExhausted,
             "etcdserver: mvcc: database space exceeded",
         ),
+        ApiError::NoUsers => (Code::PermissionDenied, crate::node::status::NO_USERS),
         ApiError::Failed(failure) => failed(*failure),
         ApiError::NotRun(NotRun::UpgradeUnfinished) => UPGRADE_UNFINISHED,
         ApiError::Internal(what) => {
@@ -418,6 +433,7 @@ fn api_error(error: &ApiError) -> (Code, &'static str) {
         | ApiError::TooFarAhead(_)
         | ApiError::CatchingUp
         | ApiError::AwaitsVersion
+        | ApiError::AwaitsFormerHolders(_)
         | ApiError::NoIssuerKeys(_)
         | ApiError::SlowReader => {
             tracing::error!(refusal = %error, "bug: unexpected error for the etcd API");

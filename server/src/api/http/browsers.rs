@@ -7,13 +7,16 @@
 use std::net::IpAddr;
 
 use axum::{
-    http::{HeaderValue, Method, Request, StatusCode, Version, header, uri::Authority},
+    http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header, uri::Authority},
     response::{IntoResponse as _, Response},
 };
 use tonic::Status;
 
 use super::is_grpc;
-use crate::{api::json::Dialect, config::options::Settings};
+use crate::{
+    api::json::Dialect,
+    config::options::{Address, Settings},
+};
 
 const ANY: &str = "*";
 
@@ -95,11 +98,34 @@ impl Policy {
             return is_tls && site.is_some_and(|site| site == "same-origin");
         };
         let name = without_port(host);
-        let is_fixed = name == "localhost" || name.parse::<IpAddr>().is_ok();
         let scheme = if is_tls { "https" } else { "http" };
-        (is_tls || is_fixed || self.hosts.contains(&name))
+        (is_tls || is_fixed(&name) || self.hosts.contains(&name))
             && origin == canonical(&format!("{scheme}://{host}"))
     }
+}
+
+/// Whether a plaintext request to a server on loopback names another host. A page's script sends such
+/// a GET, without an `Origin`, once the page's own name resolves to 127.0.0.1.
+pub(super) fn is_rebound(settings: &Settings, headers: &HeaderMap) -> bool {
+    let mut addresses = settings
+        .listen_client
+        .iter()
+        .chain(&settings.listen_metrics);
+    let Some(host) = headers.get(header::HOST) else {
+        return false;
+    };
+    let name = without_port(host.to_str().unwrap_or_default());
+    let mut advertised = settings.advertise_client.iter().filter_map(Address::url);
+    let is_listed = |it: &String| it == ANY || without_port(it) == name;
+    !(addresses.any(|it| it.is_reachable() || it.is_tls())
+        || is_fixed(&name)
+        || advertised.any(|it| it.host() == name)
+        || settings.access.host_whitelist.iter().any(is_listed))
+}
+
+/// Whether no DNS record decides where this host is.
+fn is_fixed(name: &str) -> bool {
+    name == "localhost" || name.parse::<IpAddr>().is_ok()
 }
 
 /// Allows `origin` to read the response.

@@ -48,7 +48,10 @@ pub(super) async fn queues(context: &ServiceContext) -> (Vec<QueueInfo>, Trouble
 
 fn shows_queue_names(context: &ServiceContext) -> bool {
     match context.settings.access.metrics_queue_names {
-        QueueNames::Auto => !context.handle.status().auth.is_enabled(),
+        QueueNames::Auto => {
+            let is_closed = context.settings.open_client_address().is_some();
+            !is_closed && !context.handle.status().auth.is_enabled()
+        }
         QueueNames::Always => true,
         QueueNames::Never => false,
     }

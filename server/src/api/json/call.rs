@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     api::request::reader::Reader,
-    auth::identity::CertifiedUser,
+    auth::{identity::CertifiedUser, other_hosts::OtherHost},
     budget::{Budget, SMALL_BYTES, stall::HeldMemory},
     node::caller,
 };
@@ -173,6 +173,9 @@ impl<S: Services> Call<S> {
         *request.headers_mut() = metadata(&head.headers);
         if let Some(user) = head.extensions.get::<CertifiedUser>() {
             request.extensions_mut().insert(user.clone());
+        }
+        if let Some(host) = head.extensions.get::<OtherHost>() {
+            request.extensions_mut().insert(*host);
         }
         request
     }

@@ -2,7 +2,10 @@
 
 use std::{str::FromStr, time::Duration};
 
-use crate::config::issuers::AuthIssuers;
+use crate::{
+    auth::other_hosts::RootPassword,
+    config::{exposure::TrustedNetwork, issuers::AuthIssuers},
+};
 
 /// Which pages, hosts and credentials a server accepts, and what it serves besides gRPC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,6 +21,17 @@ pub struct AccessOptions {
     pub disable_console: bool,
     /// Reject a simple token that has not been used at this member for this long.
     pub auth_token_ttl: Option<Duration>,
+    /// The audience that a token of `--auth-token=jwt` must have, if it has any.
+    pub auth_token_audience: Option<String>,
+    /// The ports that need no protection.
+    pub trusted_network: TrustedNetwork,
+    /// The ports that need none either, since the start is in etcd's style and their addresses are the
+    /// operator's choice.
+    pub chosen: TrustedNetwork,
+    /// The password of root, if the server's own login is that.
+    pub root_password: Option<RootPassword>,
+    /// Whether a cluster that this server founds enables authentication, with that password.
+    pub creates_root: bool,
     /// The OpenID Connect issuers whose tokens log users in.
     pub auth_issuers: AuthIssuers,
     /// Which name in a client certificate is the user.
@@ -29,8 +43,10 @@ pub struct AccessOptions {
 /// Which name in a client certificate is the user.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientCertUser {
-    /// The common name, as in etcd.
+    /// The common name, but none for a certificate with a `spiffe://` URI.
     #[default]
+    Unset,
+    /// Always the common name, as in etcd.
     CommonName,
     /// The `spiffe://` URI, and the common name only without one. The user of such a URI must exist
     /// and have no password.

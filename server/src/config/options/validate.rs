@@ -54,6 +54,9 @@ impl Options {
         check_name(&self.name)?;
         let election_ms = self.election_ms()?;
         self.check_sizes()?;
+        if !self.is_etcd_style {
+            self.check_obeyed()?;
+        }
         let mut listen_client = addresses("listen-client-urls", &self.listen_client_urls)?;
         if listen_client.is_empty() {
             listen_client.push(Address::Http(Url::localhost(2379)));
@@ -108,13 +111,13 @@ impl Options {
             client_tls,
             peer_tls,
             peer_mode,
-            bcrypt_cost: match self.bcrypt_cost {
-                cost @ 4..=31 => cost,
-                _ => BCRYPT_COST_DEFAULT,
-            },
+            bcrypt_cost: Some(self.bcrypt_cost)
+                .filter(|it| BCRYPT_COSTS.contains(it))
+                .unwrap_or(BCRYPT_COST_DEFAULT),
             jwt: self.jwt()?,
             disposable: self.disposable,
             hold_upgrade: self.hold_upgrade,
+            has_run_file: self.has_run_file.clone(),
             max_learners: self.max_learners,
             backups: self.backups.clone(),
             max_concurrent_streams: self.max_concurrent_streams,
@@ -134,14 +137,34 @@ impl Options {
         })
     }
 
+    /// Rejects the values that etcd replaces with others.
+    fn check_obeyed(&self) -> Result<(), OptionsError> {
+        let (flag, range) = if !BCRYPT_COSTS.contains(&self.bcrypt_cost) {
+            let (least, most) = BCRYPT_COSTS.into_inner();
+            ("bcrypt-cost", format!("{least} to {most}"))
+        } else if (1..WATCH_PROGRESS_MS_MIN).contains(&self.watch_progress_notify_interval_ms) {
+            let flag = "watch-progress-notify-interval";
+            (flag, format!("at least {WATCH_PROGRESS_MS_MIN}ms"))
+        } else {
+            return Ok(());
+        };
+        let what = format!("must be {range}");
+        Err(OptionsError::Unusable { flag, what })
+    }
+
     fn jwt(&self) -> Result<Option<JwtOptions>, OptionsError> {
         let (kind, settings) = self
             .auth_token
             .split_once(',')
             .unwrap_or((&self.auth_token, ""));
         let invalid = |what| OptionsError::AuthToken { what };
+        let audience = self.access.auth_token_audience.clone();
         match kind.trim() {
-            "jwt" => JwtOptions::parse(settings).map(Some).map_err(invalid),
+            "jwt" => {
+                let parsed = JwtOptions::parse(settings).map_err(invalid)?;
+                Ok(Some(JwtOptions { audience, ..parsed }))
+            }
+            _ if audience.is_some() => Err(invalid("--auth-token-audience needs jwt".to_owned())),
             SIMPLE | "" => Ok(None),
             kind => Err(invalid(format!("{kind} is neither {SIMPLE} nor jwt"))),
         }
@@ -225,7 +248,8 @@ impl Options {
     ) -> Result<Option<Tls>, OptionsError> {
         self.client_tls.pairs(Port::Clients)?;
         if !listen.iter().chain(metrics).any(Address::is_tls) {
-            self.client_tls.check_unused(Port::Clients)?;
+            self.client_tls
+                .check_unused(Port::Clients, self.is_etcd_style)?;
             return Ok(None);
         }
         let urls = listen.iter().chain(advertised).filter_map(Address::url);
@@ -242,7 +266,8 @@ impl Options {
         self.peer_tls.pairs(Port::Peers)?;
         if mode == PeerTls::Off {
             if self.peer_tls_mode.is_none() {
-                self.peer_tls.check_unused(Port::Peers)?;
+                self.peer_tls
+                    .check_unused(Port::Peers, self.is_etcd_style)?;
             }
             return Ok(None);
         }
@@ -502,6 +527,7 @@ mod tests {
         let progress_ms = |watch_progress_notify_interval_ms| {
             let options = Options {
                 watch_progress_notify_interval_ms,
+                is_etcd_style: true,
                 ..three()
             };
             options.validate().unwrap().watch_progress_ms

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::config::options::Url;
 
-pub(super) const IDLE: &str = "this member was removed, and stays idle; stop this server for good, \
-    or restart it to join again";
+pub(super) const IDLE: &str = "this member was removed, and stays idle; stop this server for good; \
+    to join again, restart it after `conclave member add`, or with an empty data directory";
 
 /// Follows the reason for a wait.
 pub(super) const LOST_MAJORITY: &str = "; if the cluster has lost its majority for good, restart one \
@@ -23,6 +23,12 @@ pub(super) fn on(obstacle: &Obstacle, local: &LocalState, round: &Round) -> Stri
     let names = |cluster| Vec::from_iter(round.members_of(cluster).map(|it| name(it.0))).join(", ");
     match obstacle {
         Obstacle::OwnAddress => own_address(local, round),
+        Obstacle::Unwanted => format!(
+            "this member was removed, and stays idle; stop this server for good; to join again, run \
+             `conclave member add {} --peer-urls {}`, or restart it with an empty data directory",
+            local.own().name,
+            local.own().peer_url
+        ),
         Obstacle::Silent(silent) => no_cluster(silent, local, round),
         Obstacle::SameProcess(first, second) => format!(
             "no cluster is founded while one server responds for both {} and {}; correct the DNS \

@@ -32,8 +32,8 @@ use tokio::{
 };
 
 use super::{
-    Plan, advice,
-    founder::Founder,
+    Plan, advice, empty,
+    founder::{Founder, Staged},
     lobby::Lobby,
     local_state::LocalState,
     member::{End, StartParameters},
@@ -43,7 +43,7 @@ use super::{
 use crate::{
     peers::{Dialler, membership},
     random::random,
-    server::{ServerError, startup, systemd},
+    server::{ServerError, protection, startup, systemd},
     storage::{founding, learner, removed},
 };
 
@@ -125,6 +125,7 @@ impl<'a> Applicant<'a> {
 
     fn candidate(&self, directory: Directory) -> Candidate {
         Candidate::new(self.local.own(), self.local.entries(), random(), directory)
+            .rejoining(self.plan.rejoins)
     }
 
     /// Waits until the server's own name leads to an address on which it can listen.
@@ -192,6 +193,13 @@ impl<'a> Applicant<'a> {
             Step::Resume => return Ok(true),
             // Staging takes time, so only a later round may commit: all must still be empty.
             Step::Found if self.founder.staged.is_some() => {
+                let is_empty = matches!(self.founder.staged, Some(Staged::Empty(_)));
+                if (is_empty || self.local.settings.access.creates_root)
+                    && let Err(refusal) = protection::check_founding(&self.local.settings)
+                {
+                    founding::abandon(data_dir)?;
+                    return Err(refusal.into());
+                }
                 founding::commit(data_dir)?;
                 return Ok(true);
             }
@@ -265,6 +273,12 @@ impl<'a> Applicant<'a> {
     ) -> Result<(), String> {
         self.check_room()?;
         let grantors = Vec::from_iter(round.members_of(cluster).filter(|it| it.1.has_leader()));
+        // A founder that has not served yet may have missed the signs that this server has.
+        let is_new = grantors.iter().all(|it| it.1.voters_needed > 1);
+        if is_new && !grantors.is_empty() && self.plan.restore_from.is_none() {
+            let checked = empty::object(&self.local.settings, self.plan, true).await;
+            checked.map_err(|objection| format!("a new, empty cluster waits, but {objection}"))?;
+        }
         let is_learner = self.is_learner(cluster, request)?;
         // Chosen at random, so that one unhealthy member cannot block every attempt.
         let Some(chosen) = (random() as usize).checked_rem(grantors.len()) else {

@@ -7,28 +7,30 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use conclave_core::cluster_formation::voters_needed;
+use conclave_core::{checkpoint::FORMER_HOLDERS_MS, cluster_formation::voters_needed};
 use tokio::{
     task,
     time::{self, Instant},
 };
 
-use super::{Plan, lobby::Lobby, local_state::LocalState};
+use super::{Plan, empty, lobby::Lobby, local_state::LocalState};
 use crate::{
-    config::options::{ClusterState, Settings},
+    config::options::ClusterState,
     storage::{
         founding::{self, Seed},
-        snapshot::source::{self, Newest},
+        snapshot::{
+            Snapshot,
+            source::{self, Newest},
+        },
     },
 };
 
 /// How long a founder listens for members of a former cluster. They dial a new listener within this
 /// time, which is their longest reconnect backoff plus a connect timeout.
 const FORMER_PEERS_WITHIN: Duration = Duration::from_millis(1_500);
-/// How long a founder waits before it serves a restored state. Clients of the lost cluster trust
-/// their locks for a TTL, and no native client has a longer one by default. This does not cover
-/// etcd's lock clients, whose default is 60 s.
-const FORMER_HOLDERS_WITHIN: Duration = Duration::from_secs(30);
+/// How long a founder waits before it serves a restored state. This does not cover etcd's lock clients,
+/// whose default TTL is 60 s.
+const FORMER_HOLDERS_WITHIN: Duration = Duration::from_millis(FORMER_HOLDERS_MS);
 /// An attempt may be a large download. So the pause after it is as long as all failed ones
 /// together, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
@@ -79,7 +81,7 @@ async fn attempt(local: &LocalState, plan: &Plan, lobby: &Lobby) -> Result<Stage
     if let Some(location) = &plan.restore_from {
         lobby.stay(&format!("all listed servers are empty: reading {location}"));
     }
-    let newest = find(&local.settings, plan).await?;
+    let newest = find(local, plan).await?;
     let staged = write(local, plan, newest).await?;
     time::sleep_until(lobby.opened_at().unwrap_or(began) + FORMER_PEERS_WITHIN).await;
     if matches!(staged, Staged::Restored(..)) {
@@ -90,26 +92,28 @@ async fn attempt(local: &LocalState, plan: &Plan, lobby: &Lobby) -> Result<Stage
 }
 
 /// What to begin with, or why the settings forbid that.
-async fn find(settings: &Settings, plan: &Plan) -> Result<Newest, String> {
+async fn find(local: &LocalState, plan: &Plan) -> Result<Newest, String> {
+    let settings = &local.settings;
     let found = match plan.restore_from.clone() {
         Some(location) => blocking(move || source::newest(&location)).await,
         None => Ok(Newest::Unmatched(Vec::new())),
     };
     let expects_data = settings.cluster_state == ClusterState::Existing || plan.must_join;
+    let is_strict = plan.is_strict && !empty::is_ordered(plan);
     match found {
         Err(error) => Err(format!(
             "all listed servers are empty, but --restore-from cannot be read: {error}; repair \
              that, name another snapshot, or remove the setting to found an empty cluster"
         )),
-        Ok(Newest::Unmatched(others)) if !others.is_empty() && (plan.is_strict || expects_data) => {
+        Ok(Newest::Unmatched(others)) if !others.is_empty() && (is_strict || expects_data) => {
             Err(format!(
                 "all listed servers are empty, and no snapshot matches --restore-from, but {}; \
-                 correct --restore-from, or, to found an empty cluster, remove {}",
+                 correct --restore-from, or, to found an empty cluster, {}",
                 describe(&others),
                 if expects_data {
-                    EXPECTS_DATA
+                    format!("remove {EXPECTS_DATA}")
                 } else {
-                    "--restore-strict"
+                    format!("add {}", empty::override_line())
                 }
             ))
         }
@@ -117,8 +121,30 @@ async fn find(settings: &Settings, plan: &Plan) -> Result<Newest, String> {
             "all listed servers are empty, and there is no snapshot; mount their volumes, name a \
              snapshot in --restore-from, or remove {EXPECTS_DATA} to found an empty cluster"
         )),
-        found => found,
+        Ok(Newest::Found(found))
+            if is_foreign(local, &found.snapshot) && !plan.restores_foreign =>
+        {
+            Err(format!(
+                "all listed servers are empty, but {} is the backup of a cluster with other members ({}); \
+                 correct --restore-from, or add CONCLAVE_RESTORE_FOREIGN=true to restore it as a copy, \
+                 and also CONCLAVE_KEEP_FOUNDING=true if these servers replace that cluster",
+                found.name,
+                found.snapshot.members().join(",").escape_debug()
+            ))
+        }
+        Ok(found @ Newest::Found(_)) => Ok(found),
+        Ok(unmatched) => {
+            let checked = empty::object(settings, plan, false).await;
+            checked
+                .map_err(|objection| format!("all listed servers are empty, but {objection}"))?;
+            Ok(unmatched)
+        }
     }
+}
+
+fn is_foreign(local: &LocalState, snapshot: &Snapshot) -> bool {
+    let listed = local.list.iter().map(|(name, url)| (name.as_str(), url));
+    snapshot.founding_id() != 0 && !snapshot.shares_a_member(listed)
 }
 
 /// Describes the snapshots that do not match, of which there must be some.
@@ -139,9 +165,14 @@ async fn write(local: &LocalState, plan: &Plan, newest: Newest) -> Result<Staged
         Newest::Found(it) => Staged::Restored(it.name.clone(), it.saved_at),
         Newest::Unmatched(others) => Staged::Empty(others.clone()),
     };
+    let keeps_founding = local.options.keeps_founding
+        || matches!(&newest, Newest::Found(it) if !is_foreign(local, &it.snapshot));
     let written = blocking(move || {
         let seed = match &newest {
-            Newest::Found(it) => Seed::Snapshot(&it.snapshot),
+            Newest::Found(it) => Seed::Snapshot {
+                snapshot: &it.snapshot,
+                keeps_founding,
+            },
             Newest::Unmatched(others) => Seed::Nothing {
                 keeps_revisions,
                 is_beside_backups: !others.is_empty(),

@@ -70,12 +70,9 @@ impl LocalState {
     pub(super) fn open(given: &Options, plan: &Plan) -> Result<Self, ServerError> {
         let list = parse_list(&plan.members)?;
         let data_dir = given.data_dir();
-        let mut options = given.clone();
+        let mut options = with_listed_address(given, plan)?;
         let listed = list.iter().find(|it| it.0 == options.name).map(|it| &it.1);
-        let awaited_host = AwaitedHost::new(listed, options.listen_peer_urls.is_empty());
-        if options.listen_peer_urls.is_empty() {
-            options.listen_peer_urls.extend(listed.map(Url::to_string));
-        }
+        let awaited_host = AwaitedHost::new(listed, given.listen_peer_urls.is_empty());
         let opened = data_dir.is_dir().then(|| OpenDirectory::new(&data_dir));
         let opened = opened.transpose().map_err(failed(&data_dir))?;
         let lock = storage::lock_if_exists(&data_dir)?;
@@ -164,8 +161,7 @@ impl LocalState {
             Some(Directory::Member(Identity { cluster, .. }) | Directory::Removed(cluster, _)) => {
                 tracing::warn!(
                     "this server is no longer the member whose data it has, and joins again as a \
-                     new one; if it should have left the cluster, remove it again, and disable its \
-                     service"
+                     new one"
                 );
                 removed::set_aside(data_dir, cluster, topology.own().id, &successor)
             }
@@ -173,6 +169,22 @@ impl LocalState {
         };
         Ok(assigned.map_err(failed(data_dir))?)
     }
+}
+
+/// These options, which listen for peers at the server's listed address unless they name another.
+pub(in crate::server) fn with_listed_address(
+    given: &Options,
+    plan: &Plan,
+) -> Result<Options, ServerError> {
+    let mut options = given.clone();
+    if options.listen_peer_urls.is_empty() && !plan.members.is_empty() {
+        let list = parse_list(&plan.members)?;
+        let own = list.iter().find(|it| it.0 == options.name);
+        options
+            .listen_peer_urls
+            .extend(own.map(|it| it.1.to_string()));
+    }
+    Ok(options)
 }
 
 fn parse_list(entries: &[String]) -> Result<Vec<(String, Url)>, ServerError> {

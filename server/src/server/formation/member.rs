@@ -13,7 +13,7 @@
 //!
 //! For example, `c` is removed while it is down. If no listed server responds when it restarts, it
 //! resumes as a member. A peer later tells it of its removal, so it ends with [`End::Rejected`].
-//! The applicant then has `c` added as a new member, and sets the old files aside. A member that a
+//! The applicant then waits until an operator adds `c` again, and sets the old files aside. A member that a
 //! peer knows with another data directory ends likewise, after marking its own as `replaced`.
 //!
 //! Some steps of founding and joining need a running member, so they happen here, in this order:
@@ -49,7 +49,7 @@ use crate::{
         etcd::{Etcd, create_root},
         http,
     },
-    config::options::{Options, Url},
+    config::options::{Options, RootPassword, Url},
     node::{caller, context::ServiceContext},
     server::{
         HEALTH_EVERY, Server, ServerError, WATCH_EVERY,
@@ -135,14 +135,7 @@ pub(super) fn run(
         voters_needed,
         founded,
     } = parameters;
-    let password = plan
-        .login
-        .clone()
-        .filter(|_| plan.creates_root)
-        .map(|it| it.1);
-    let server = Server::start_listed(&options, entries, voters_needed, |context| {
-        prepare(context, password)
-    })?;
+    let server = Server::start_listed(&options, entries, voters_needed, prepare)?;
     let context = Arc::clone(&server.context);
     systemd::notify("STATUS=");
     report_founding(&context, plan, founded);
@@ -214,12 +207,16 @@ fn report_restore(context: &ServiceContext, snapshot: &str, saved_at: SystemTime
 
 /// Runs before this member adds any starting server. A founder thus creates root while it is alone,
 /// so that no member ever serves without authentication.
-async fn prepare(context: Arc<ServiceContext>, root_password: Option<String>) {
+pub(super) async fn prepare(context: Arc<ServiceContext>) {
     context.peers.started().await;
     let is_founder = context.peers.voters_needed() > 0 && context.settings.topology.version == 0;
-    if let Some(password) = root_password.filter(|_| is_founder) {
+    let access = &context.settings.access;
+    if let Some(RootPassword(password)) = &access.root_password
+        && access.creates_root
+        && is_founder
+    {
         let etcd = Etcd(Arc::clone(&context));
-        while let Err(error) = caller::as_member(create_root(&etcd, &password)).await {
+        while let Err(error) = caller::as_member(create_root(&etcd, password)).await {
             tracing::warn!(
                 error = error.into_status().message(),
                 "cannot create root yet"

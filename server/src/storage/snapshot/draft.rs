@@ -38,7 +38,7 @@ impl Saved {
             bytes: snapshot.bytes,
             hash: snapshot.hash,
             is_possibly_stale: Some(snapshot.is_possibly_stale),
-            lost_bodies: Some(snapshot.lost_bodies),
+            lost_bodies: Some(snapshot.header.lost_bodies),
         }
     }
 

@@ -23,9 +23,13 @@ use prost::Message as _;
 
 use super::{
     bolt::{Item, Layout},
+    ownership,
     schema::{self, Lease, Seal, revision_key},
 };
-use crate::{etcd_format::signed, storage::payloads::ReadAhead, throttle::RateLimiter};
+use crate::{
+    config::options::Topology, etcd_format::signed, storage::payloads::ReadAhead,
+    throttle::RateLimiter,
+};
 
 /// A snapshot that is ready to be written.
 #[derive(Debug)]
@@ -49,15 +53,26 @@ impl Export {
     /// writes.
     pub(crate) fn prepare(
         parts: impl IntoIterator<Item = Part>,
-        cluster: u64,
+        topology: &Topology,
         is_stale: bool,
     ) -> io::Result<Self> {
         let mut buckets = Buckets::default();
-        buckets.put(schema::OWN_META, schema::CLUSTER, cluster.to_be_bytes());
+        buckets.put(
+            schema::OWN_META,
+            schema::CLUSTER,
+            topology.cluster.to_be_bytes(),
+        );
         if is_stale {
             buckets.put(schema::OWN_META, schema::STALE, [1]);
         }
         for (position, record) in (0..).zip(checkpoint::bodies(parts.into_iter())) {
+            if let Record::System(system) = &record
+                && system.founding_id != 0
+            {
+                let (id, members) = (system.founding_id, ownership::entries(topology));
+                buckets.put(schema::OWN_META, schema::FOUNDING, id.to_be_bytes());
+                buckets.put(schema::OWN_META, schema::MEMBERS, members.join("\n"));
+            }
             match record {
                 Record::Manifest(manifest) => return Ok(buckets.finish(manifest.revision)),
                 record => buckets.take(record, position),

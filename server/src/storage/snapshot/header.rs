@@ -8,6 +8,7 @@
 //! | fact | use |
 //! |---|---|
 //! | the cluster ID | `retention` keeps the last backup of another cluster |
+//! | the founding ID and the members | `ownership` tells whose snapshot it is |
 //! | the [`revision`] | `retention` keeps a backup that is ahead of the newest one |
 //! | lost job bodies | `retention` keeps a backup that lacks fewer than the newer ones |
 //! | possibly stale: saved without a quorum | the CLI warns that acknowledged writes may be missing |
@@ -21,10 +22,13 @@ use conclave_core::ids::Revision;
 
 use super::{bolt::Reader, first_format, import, medium::Medium, schema};
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Header {
     /// The ID of the cluster that saved it; `None` for etcd, and for releases up to 0.1.4.
     pub(super) cluster: Option<u64>,
+    /// Its founding ID, or 0. Only with one are its members listed.
+    pub(super) founding_id: u64,
+    pub(super) members: Vec<String>,
     /// Whether no quorum confirmed that the state was up to date when it was saved, as with
     /// `--allow-stale` on a member that is cut off.
     pub(super) is_possibly_stale: bool,
@@ -45,10 +49,18 @@ impl Header {
             Some(_) if import::has_been_in_etcd(&database)? => Ok(None),
             value => io::Result::Ok(value),
         };
+        let number = |key| {
+            let bytes = own(key)?.and_then(|it| it.try_into().ok());
+            io::Result::Ok(bytes.map(u64::from_be_bytes))
+        };
+        let members = own(schema::MEMBERS)?.unwrap_or_default();
         Ok(Self {
-            cluster: own(schema::CLUSTER)?
-                .and_then(|it| it.try_into().ok())
-                .map(u64::from_be_bytes),
+            cluster: number(schema::CLUSTER)?,
+            founding_id: number(schema::FOUNDING)?.unwrap_or(0),
+            members: String::from_utf8_lossy(&members)
+                .lines()
+                .map(str::to_owned)
+                .collect(),
             is_possibly_stale: own(schema::STALE)?.is_some(),
             lost_bodies: import::lost_payloads(&database)?,
         })

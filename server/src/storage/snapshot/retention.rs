@@ -13,6 +13,7 @@ use super::{
     header::{self, Header},
 };
 
+const IS_FOREIGN: &str = "it is the backup of another cluster";
 const IS_MORE_COMPLETE: &str = "it lacks fewer job bodies than the newer ones";
 /// A static bootstrap gives a cluster that starts empty again its old ID.
 const IS_AHEAD: &str = "its revision is higher, so it may be the backup of another cluster, or of \
@@ -74,7 +75,10 @@ impl<'a> Backup<'a> {
     fn reason_to_stay(&self, store: &Store, newer: &[Self]) -> Option<&'static str> {
         let is_related = |it: &Self| it.header.cluster == self.header.cluster;
         let replaces = |it: &Self| is_related(it) && store.is_intact(it.path);
-        if newer
+        // A failed read may have hidden that from the series.
+        if self.header.is_foreign_to(newer[0].header.founding_id) {
+            Some(IS_FOREIGN)
+        } else if newer
             .iter()
             .all(|it| self.header.lost_bodies < it.header.lost_bodies)
         {

@@ -44,6 +44,9 @@ pub(super) const SEAL: &str = "seal";
 pub(super) const STALE: &str = "stale";
 /// In [`OWN_META`], since 0.1.5: the ID of the cluster that saved the snapshot.
 pub(super) const CLUSTER: &str = "cluster";
+/// In [`OWN_META`], since apply version 11: its founding ID, and a line `NAME=URL` for each of its members.
+pub(super) const FOUNDING: &str = "founding";
+pub(super) const MEMBERS: &str = "members";
 /// etcd's tools expect these, even if they are empty.
 pub(super) const OF_ETCD: [&str; 10] = [
     KEYS,

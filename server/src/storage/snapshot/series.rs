@@ -11,6 +11,7 @@ use jiff::{Timestamp, civil::DateTime, tz::Offset};
 
 use super::{
     Store,
+    header::Header,
     read_back::{if_permitted, read_intact},
     retention::{Verdict, is_damage, judge},
 };
@@ -25,6 +26,8 @@ pub(super) const UNFINISHED: &str = ".part";
 pub struct Series {
     directory: PathBuf,
     name: String,
+    /// It deletes no file that has another.
+    founding_id: u64,
 }
 
 impl Series {
@@ -34,7 +37,30 @@ impl Series {
     /// `directory` may be an `s3://` URL. An empty one is the current directory.
     pub fn new(directory: PathBuf, name: &str) -> Self {
         let name = name.to_owned();
-        Self { directory, name }
+        Self {
+            directory,
+            name,
+            founding_id: 0,
+        }
+    }
+
+    /// The same series for the cluster with this founding ID.
+    #[must_use]
+    pub fn of_founding(self, founding_id: u64) -> Self {
+        Self {
+            founding_id,
+            ..self
+        }
+    }
+
+    /// Whether a file with this name is a complete snapshot, of any series or of none.
+    pub(crate) fn is_snapshot(file: &str) -> bool {
+        file.ends_with(COMPLETE)
+    }
+
+    /// Whether a file with this name is one of its complete snapshots.
+    pub(crate) fn has(&self, file: &str) -> bool {
+        parse(file).is_some_and(|(name, _)| name == self.name)
     }
 
     /// The path for a new snapshot. Tries to free the disk space that killed runs have left in use.
@@ -60,12 +86,9 @@ impl Series {
         let next = self.next(now)?;
         // A failure must not prevent the save. The pruning after it reports the cause.
         if keep != Self::KEEP_ALL
-            && let Ok(saved) = self.files(&store, "")
+            && let Ok(saved) = self.own_files(&store, self.founding_id)
         {
-            let earlier = saved
-                .into_iter()
-                .map(|(_, file)| file)
-                .filter(|it| *it <= next);
+            let earlier = saved.map(|(_, file)| file).filter(|it| *it <= next);
             prune_behind_intact(&store, &Vec::from_iter(earlier), keep).ok();
         }
         Ok(next)
@@ -82,7 +105,9 @@ impl Series {
             return Ok(Vec::new());
         }
         let store = Store::of(&self.directory)?;
-        let all = self.files(&store, "")?.into_iter().map(|(_, file)| file);
+        // The caller may have learned the ID only from this file, or the cluster got it during the save.
+        let founding_id = Header::of(&*store.open(saved)?)?.founding_id;
+        let all = self.own_files(&store, founding_id)?.map(|(_, file)| file);
         let files = iter::once(saved.to_owned()).chain(all.filter(|it| it.as_path() < saved));
         carry_out(&store, judge(&store, &Vec::from_iter(files), keep)?)
     }
@@ -96,13 +121,26 @@ impl Series {
     /// since one that failed its check is kept. As for a save, keys that may not read are excused.
     pub(crate) fn last_success(&self) -> io::Result<Option<Timestamp>> {
         let store = Store::of(&self.directory)?;
-        let Some((time, path)) = self.files(&store, "")?.into_iter().next() else {
+        let Some((time, path)) = self.own_files(&store, self.founding_id)?.next() else {
             return Ok(None);
         };
         if let Store::Bucket(_) = store {
             if_permitted("read", read_intact(&store, &path))?;
         }
         Ok(Some(time))
+    }
+
+    /// The complete snapshots, newest first, except those that are seen to be of another founding.
+    fn own_files<'a>(
+        &self,
+        store: &'a Store,
+        founding_id: u64,
+    ) -> io::Result<impl Iterator<Item = (Timestamp, PathBuf)> + use<'a>> {
+        let is_own = move |(_, path): &(Timestamp, PathBuf)| {
+            let header = store.open(path).and_then(|it| Header::of(&*it));
+            !header.is_ok_and(|it| it.is_foreign_to(founding_id))
+        };
+        Ok(self.files(store, "")?.into_iter().filter(is_own))
     }
 
     fn files(&self, store: &Store, suffix: &str) -> io::Result<Vec<(Timestamp, PathBuf)>> {

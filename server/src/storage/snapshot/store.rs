@@ -30,6 +30,9 @@ impl Store {
     pub fn of(path: &Path) -> io::Result<Self> {
         if Self::is_url(path) {
             Bucket::of(&url(path)?).map(Self::Bucket)
+        } else if path.to_string_lossy().contains("://") {
+            let text = "expected a path, or a URL that begins with s3://";
+            Err(io::Error::new(ErrorKind::InvalidInput, text))
         } else {
             Ok(Self::Disk)
         }

@@ -234,7 +234,7 @@ pub(crate) fn reason(status: &Status) -> String {
 
 /// Sends an HTTP/1 GET and returns the status and body.
 pub(crate) fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     let response = exchange(address, request.as_bytes());
     let response = String::from_utf8_lossy(&response);
     let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));

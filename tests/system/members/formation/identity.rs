@@ -208,8 +208,8 @@ async fn founding_beside_other_snapshots_is_reported_or_refused() {
     let mut cluster = servers("identity-backups", 1);
     let backups = cluster.directory().join("backups");
     fs::create_dir(&backups).unwrap();
-    let flag = format!("--restore-from={}/new-*.db", backups.display());
-    let strict = format!("{flag} --restore-strict");
+    let strict = format!("--restore-from={}/new-*.db", backups.display());
+    let flag = format!("{strict} --restore-strict=false");
     start_all(&mut cluster, 1, &strict).await;
     assert_eq!(cluster.metric(0, METRIC).await, 0);
     assert!(!cluster.run(["status"]).await.stderr.contains("EMPTY"));

@@ -45,10 +45,9 @@ async fn a_first_start_advises_no_forced_start_and_a_rejoining_is_announced() {
 
     let removed = cluster.run(["member", "remove", "n2"]).await;
     assert_eq!(removed.code, 0, "{removed:?}");
-    assert!(removed.stderr.contains("joins again at its next start"));
     logs(&cluster, 2, "stays idle").await;
     cluster.kill(2);
-    start(&mut cluster, 2, 3, "");
+    start(&mut cluster, 2, 3, "--rejoin");
     ready(cluster.ports(2).0).await;
     let log = cluster.log(2);
     let is_warning =

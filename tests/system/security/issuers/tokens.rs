@@ -168,7 +168,7 @@ async fn the_user_must_exist_without_a_password(setup: &Setup) {
     // Unlike a user that is added without a password, this one can get one later.
     let file = setup.cluster.directory().join("users.yaml");
     fs::write(&file, "users: {'k8s:db': {}}").unwrap();
-    let apply = format!("auth apply {} --user=root:pw", file.display());
+    let apply = format!("auth apply {} --keep-others --user=root:pw", file.display());
     ok(&setup.cluster, &apply).await;
     member.try_token(&token).await.unwrap();
     // By now, the member remembers the token.

@@ -25,9 +25,6 @@ Examples:
   conclave member remove c
   conclave member remove --if-present d e       for a script, which can run it repeatedly";
 
-const REJOINS: &str = "a removed server that has --members joins again at its next start, unless \
-    you disable its service or delete its DNS record";
-
 /// How often a removal is repeated if its outcome is unknown.
 const RETRIES: usize = 2;
 
@@ -53,9 +50,6 @@ pub(super) async fn run(args: &RemoveArgs, global: &Global) -> Result<u8, Failur
         if global.output == Format::Table {
             output::text(&format!("removed member {id:x}\n"))?;
         }
-    }
-    if !removed.is_empty() {
-        output::report_line(REJOINS);
     }
     match global.output {
         Format::Json => output::json(&json!({ "member_id": removed.last(), "removed": removed }))?,

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use clap::{ArgAction, Args};
-use conclave_server::options::{AccessOptions, AuthIssuers, ClientCertUser, Options, QueueNames};
+use conclave_server::options::{
+    AccessOptions, AuthIssuers, ClientCertUser, Options, QueueNames, TrustedNetwork,
+};
 
 /// The TTL that etcd uses for `--auth-token-ttl=0`.
 const TOKEN_TTL_OF_ETCD: Duration = Duration::from_secs(300);
@@ -11,6 +13,10 @@ const TOKEN_TTL_OF_ETCD: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Access")]
 pub(crate) struct AccessArgs {
+    /// Every host that can reach these ports may have full access: clients need no login, or peers no
+    /// certificate. Without it, a port that other hosts can reach must be protected.
+    #[arg(long, value_delimiter = ',', value_name = "clients|peers|all")]
+    trusted_network: Vec<TrustedNetwork>,
     /// Allowed CORS origins, such as `https://ui.example`; by default none.
     #[arg(long, value_delimiter = ',', value_name = "ORIGINS")]
     cors: Vec<String>,
@@ -28,17 +34,21 @@ pub(crate) struct AccessArgs {
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     client_cert_allowed_cn: Vec<String>,
     /// Which name in a client certificate is the user. With spiffe, it is the spiffe:// URI if there
-    /// is one; that user must exist and have no password.
-    #[arg(long, default_value = "common-name", value_name = "common-name|spiffe")]
-    client_cert_user: ClientCertUser,
+    /// is one; that user must exist and have no password. By default it is the common name, and a
+    /// certificate with such a URI names no user.
+    #[arg(long, value_name = "common-name|spiffe")]
+    client_cert_user: Option<ClientCertUser>,
     /// Accept the tokens of these OpenID Connect issuers. Each is name=NAME,audience=TEXT,url=URL,
     /// optionally with claim=CLAIM (by default sub), keys=URL or keys=FILE, ca-file=FILE and
     /// bearer-file=FILE. A token logs in the user NAME:CLAIM, who must exist and have no password.
     /// Repeat the flag for several issuers. See docs/operating/logins.md.
     #[arg(long, value_name = "KEY=VALUE,...")]
     auth_issuers: Option<AuthIssuers>,
-    /// Idle timeout for simple auth tokens; by default none.
-    #[arg(long, value_name = "SECONDS")]
+    /// With --auth-token=jwt, accept a token that has an audience only if it is this one.
+    #[arg(long, value_name = "TEXT")]
+    auth_token_audience: Option<String>,
+    /// Idle timeout for simple auth tokens, in seconds or with a unit; by default none. 0: 5 minutes.
+    #[arg(long, value_parser = super::values::seconds, value_name = "SECONDS")]
     auth_token_ttl: Option<u64>,
     /// Expose queue names in /metrics, which is unauthenticated; auto: only while authentication is
     /// disabled.
@@ -59,8 +69,16 @@ impl AccessArgs {
                 _ => Duration::from_secs(seconds),
             }),
             auth_issuers: self.auth_issuers.clone().unwrap_or_default(),
-            client_cert_user: self.client_cert_user,
+            client_cert_user: self.client_cert_user.unwrap_or_default(),
+            auth_token_audience: self.auth_token_audience.clone(),
+            trusted_network: self
+                .trusted_network
+                .iter()
+                .copied()
+                .reduce(TrustedNetwork::or)
+                .unwrap_or_default(),
             metrics_queue_names: self.metrics_queue_names,
+            ..AccessOptions::default()
         }
     }
 

@@ -59,7 +59,7 @@ fn parse(bytes: &[u8], serve: &Command) -> Result<Vec<(String, String)>, String>
     let text = std::str::from_utf8(bytes).map_err(|_| "the file is not valid UTF-8".to_owned())?;
     let text = text.trim_start_matches('\u{feff}');
     if text.trim().is_empty() {
-        return Ok(Vec::new());
+        return Err("the file is empty".to_owned());
     }
     let (typed, spelled) = yaml::parse(text)?;
     check_data_dir(&typed, &spelled)?;
@@ -229,13 +229,7 @@ mod tests {
         ] {
             assert_eq!(one(text), (flag.to_owned(), value.to_owned()), "{text}");
         }
-        for empty in [
-            "",
-            " \n",
-            "# nothing\n",
-            "---\n",
-            "cors:\npeer-transport-security:\n",
-        ] {
+        for empty in ["# nothing\n", "---\n", "cors:\npeer-transport-security:\n"] {
             assert_eq!(read(empty), [], "{empty:?}");
         }
     }
@@ -312,6 +306,7 @@ mod tests {
     fn invalid_files_are_rejected_with_a_reason() {
         let rejection = |text: &[u8]| parse(text).unwrap_err();
         assert!(rejection(b"\xff\xfen\0").contains("UTF-8"));
+        assert!(rejection(b" \n").contains("empty"));
         assert!(rejection(b"name").contains("key: value"));
         assert!(rejection(b"name:\n  a: b").contains("`name`"));
         assert!(rejection(b"client-transport-security: x").contains("client-transport-security"));

@@ -1,6 +1,8 @@
-//! `conclave serve --members`: a server that founds or joins its cluster by itself.
+//! How `conclave serve` founds a cluster, and with `--members` how it joins one by itself.
 
-use clap::Args;
+use std::path::PathBuf;
+
+use clap::{ArgAction, Args};
 use conclave_server::{
     options::Options,
     server::{
@@ -9,6 +11,7 @@ use conclave_server::{
         shutdown::Shutdown,
     },
 };
+use jiff::civil::Date;
 
 use super::{ServeArgs, exit_codes::Retry};
 use crate::common::{
@@ -25,32 +28,46 @@ pub(crate) struct MembersArgs {
     #[arg(long, value_delimiter = ',', value_name = "NAME=URL,...")]
     pub(crate) members: Vec<String>,
     /// Found the cluster from this snapshot file or s3:// URL. With a * in the file name, from the
-    /// newest match, or empty if there is none.
+    /// newest match, or empty if its folder has no snapshots.
     #[arg(long, requires = "members", value_name = "LOCATION", value_parser = parse_location)]
     restore_from: Option<String>,
-    /// Wait, rather than found an empty cluster, if no snapshot matches --restore-from but its folder
-    /// has others.
-    #[arg(long, requires = "members")]
+    /// Restore it even if its cluster had no member with a name and address of --members, as for staging.
+    #[arg(long, requires = "restore_from")]
+    restore_foreign: bool,
+    /// Found no empty cluster while --snapshot-dir or the folder of --restore-from has snapshots.
+    /// Set it to false if several clusters share that folder.
+    #[arg(long, action = ArgAction::Set, require_equals = true, default_value_t = true, value_name = "BOOL")]
     restore_strict: bool,
+    /// A file outside of the data volume, which the server creates once it has served. While it exists,
+    /// no empty cluster is founded.
+    #[arg(long, value_name = "FILE")]
+    pub(super) has_run_file: Option<PathBuf>,
+    /// On this day, such as 2027-01-31, found an empty cluster despite backups and --has-run-file.
+    #[arg(long, value_name = "DATE")]
+    found_empty: Option<Date>,
     /// Found the cluster with authentication enabled. Needs CONCLAVE_USER=root and CONCLAVE_PASSWORD.
-    #[arg(long, requires = "members")]
-    create_root: bool,
+    #[arg(long)]
+    pub(super) create_root: bool,
     /// Found an empty cluster at revision 1, for clients that keep revisions in 32 bits. Its tokens
     /// then repeat those of any earlier cluster.
-    #[arg(long, requires = "members")]
+    #[arg(long)]
     keep_revisions: bool,
+    /// Join again after `member remove`, for a list that is known to be current.
+    #[arg(long, requires = "members")]
+    rejoin: bool,
+    /// After a restore or a forced start at other addresses: this cluster replaces the old one, and so
+    /// takes over its backups and its relays.
+    #[arg(long)]
+    pub(super) keep_founding: bool,
+    /// With --force-new-cluster: grant at once, since no client of the old cluster holds anything.
+    #[arg(long)]
+    pub(super) former_holders_stopped: bool,
 }
 
-/// Runs the server until it is stopped.
-pub(super) fn run(args: ServeArgs, global: Global) -> Result<(), Failure> {
-    if args.discovery.is_given() || args.srv.domain().is_some() {
-        tracing::warn!("ignoring the discovery settings, since --members is set");
-    }
-    let plan = plan(&args, &global)?;
+/// Runs a server with `--members` until it is stopped.
+pub(super) fn run(options: &Options, plan: &Plan, exit_to_retry: bool) -> Result<(), Failure> {
     allocator::purge_in_background();
-    let exit_to_retry = args.exit_to_retry;
-    let options = Options::from(args);
-    let served = formation::run(&options, &plan, Shutdown::on_signals());
+    let served = formation::run(options, plan, Shutdown::on_signals());
     served.map_err(|failed| match failed.error {
         // The two lists have the same rules.
         ServerError::Options(error) => Failure::new(
@@ -61,24 +78,30 @@ pub(super) fn run(args: ServeArgs, global: Global) -> Result<(), Failure> {
     })
 }
 
-fn plan(args: &ServeArgs, global: &Global) -> Result<Plan, Failure> {
+pub(super) fn plan(args: &ServeArgs, global: &Global) -> Result<Plan, Failure> {
     let given = args.formation.clone();
     let plan = Plan {
         members: given.members,
         restore_from: given.restore_from,
+        restores_foreign: given.restore_foreign,
         is_strict: given.restore_strict,
+        found_empty: given.found_empty,
+        rejoins: given.rejoin,
         keeps_revisions: given.keep_revisions,
-        creates_root: given.create_root,
         login: login(&global.access)
             .and_then(|(user, password)| Some((user.to_owned(), password?))),
         must_join: !args.join.is_empty(),
     };
     let is_root =
         |(user, password): &(String, String)| user == "root" && (1..=72).contains(&password.len());
-    if plan.creates_root && !plan.login.as_ref().is_some_and(is_root) {
-        let message =
-            "--create-root needs CONCLAVE_USER=root, and a CONCLAVE_PASSWORD of 1 to 72 bytes";
-        return Err(Failure::new(USAGE, message));
-    }
-    Ok(plan)
+    let problem = if !given.create_root {
+        return Ok(plan);
+    } else if args.etcd_style {
+        "--create-root needs --members, or else no listen URL, --initial-cluster or discovery"
+    } else if !plan.login.as_ref().is_some_and(is_root) {
+        "--create-root needs CONCLAVE_USER=root, and a CONCLAVE_PASSWORD of 1 to 72 bytes"
+    } else {
+        return Ok(plan);
+    };
+    Err(Failure::new(USAGE, problem))
 }

@@ -9,11 +9,13 @@ use std::{
 };
 
 use clap::{Arg, Args as _, Command};
+use conclave_server::storage;
 
 use super::{
     ServeArgs, config_file,
     etcd_flags::{EtcdFlag, Outcome},
     exit_codes::Retry,
+    unknown,
 };
 use crate::common::{
     failure::{Failure, USAGE},
@@ -29,16 +31,19 @@ const CONFIG_FILE: &str = "config-file";
 const AUTH_ISSUERS: &str = "auth-issuers";
 /// Informational flags. They work regardless of other settings and do not start a server.
 const INFO_FLAGS: [&str; 4] = ["--help", "-h", "--version", "-V"];
-/// Client variables such as `CONCLAVE_ENDPOINTS`, which are not server settings.
-const FOR_CLIENTS: [&str; 8] = [
-    "endpoints",
-    "postgres-url",
-    "namespace",
-    "cacert",
-    "cert",
-    "key",
-    "user",
-    "password",
+const DATA_DIR: &str = "data-dir";
+const TRUSTED_NETWORK: &str = "trusted-network";
+const ETCD_STYLE: &str = "etcd-style";
+/// Without `--members`, any of these makes a start one in etcd's style, for which etcd's rules hold: its
+/// addresses need no protection, and what is unknown to etcd's variables and file gets only a warning.
+const SIGNS_OF_ETCD: [&str; 7] = [
+    "initial-cluster",
+    "discovery-token",
+    "discovery-endpoints",
+    "discovery-srv",
+    "listen-client-urls",
+    "listen-client-http-urls",
+    "listen-peer-urls",
 ];
 /// Settings that may contain a password, and so are neither trimmed nor quoted in messages.
 const SECRETS: [&str; 3] = [
@@ -83,7 +88,9 @@ struct Settings {
     serve: Command,
     given: BTreeMap<String, Given>,
     /// Provided names that match no setting.
-    unknown: Vec<String>,
+    unknown: Vec<(String, Given)>,
+    /// The values of `data-dir` that another source overrides.
+    other_data_dirs: Vec<Given>,
     warnings: Vec<String>,
 }
 
@@ -99,6 +106,7 @@ impl Settings {
             serve: ServeArgs::augment_args(Command::new("serve")),
             given: BTreeMap::new(),
             unknown: Vec::new(),
+            other_data_dirs: Vec::new(),
             warnings: Vec::new(),
         }
     }
@@ -122,11 +130,59 @@ impl Settings {
         self.read_variables(&variables, CONCLAVE_PREFIX);
         let file = self.read_file(&variables);
         self.read_variables(&variables, ETCD_PREFIX);
-        self.warn_of_unknown();
+        self.read_bitnami_variable(&variables);
+        let is_etcd_style = self.is_etcd_style();
+        let known = self.check_unknown(is_etcd_style);
         prepared.extend(rest?);
         file?;
+        known?;
+        self.given.remove(ETCD_STYLE);
         self.write(&mut prepared)?;
+        self.check_data_dir()?;
+        prepared.extend(is_etcd_style.then(|| format!("--{ETCD_STYLE}").into()));
         Ok(prepared)
+    }
+
+    fn is_etcd_style(&self) -> bool {
+        let is_set = |name: &&str| {
+            let given = self.given.get(*name);
+            given.is_some_and(|it| !entries(&it.value.to_string_lossy()).is_empty())
+        };
+        !is_set(&"members") && SIGNS_OF_ETCD.iter().any(is_set)
+    }
+
+    /// Bitnami's image of etcd has a variable with which the operator trusts the network.
+    fn read_bitnami_variable(&mut self, variables: &BTreeMap<OsString, OsString>) {
+        const VARIABLE: &str = "ALLOW_NONE_AUTHENTICATION";
+        let value = variables.get(OsStr::new(VARIABLE));
+        let is_yes = |it: &OsString| {
+            ["yes", "true", "1"]
+                .iter()
+                .any(|yes| it.eq_ignore_ascii_case(yes))
+        };
+        if value.is_some_and(is_yes) {
+            self.take_unless_given(TRUSTED_NETWORK, VARIABLE.to_owned(), "all".into());
+        }
+    }
+
+    /// Rejects an empty data directory that hides one with data. A unit file may set the variable, while
+    /// the operator has edited the configuration file.
+    fn check_data_dir(&self) -> Result<(), Failure> {
+        let chosen = self.given.get(DATA_DIR);
+        let chosen = chosen.filter(|it| storage::is_new(it.value.as_ref()));
+        let mut others = self.other_data_dirs.iter();
+        let hidden = others.find(|it| storage::has_state(it.value.as_ref()));
+        let Some((chosen, hidden)) = chosen.zip(hidden) else {
+            return Ok(());
+        };
+        let message = format!(
+            "{} names the empty {}, but overrides {}, whose {} has data; make them agree",
+            chosen.origin,
+            chosen.value.display(),
+            hidden.origin,
+            hidden.value.display()
+        );
+        Err(Failure::new(USAGE, message))
     }
 
     fn own(&self, name: &str) -> Option<&Arg> {
@@ -194,11 +250,9 @@ impl Settings {
     fn read_variables(&mut self, variables: &BTreeMap<OsString, OsString>, prefix: &str) {
         for (variable, value) in variables {
             let origin = variable.to_string_lossy();
-            let Some(name) = origin.strip_prefix(prefix) else {
-                continue;
-            };
-            let name = name.to_lowercase().replace('_', "-");
-            if !FOR_CLIENTS.contains(&name.as_str()) {
+            if let Some(name) = name_of(&origin).filter(|_| origin.starts_with(prefix))
+                && !unknown::is_for_others(&name)
+            {
                 self.take_unless_given(&name, origin.to_string(), value.clone());
             }
         }
@@ -230,12 +284,16 @@ impl Settings {
     fn take_unless_given(&mut self, name: &str, origin: String, value: OsString) -> Option<String> {
         let name = stable_name(name);
         if self.own(name).is_none() && EtcdFlag::find(name).is_none() {
-            // This may be a misspelled setting.
-            self.unknown.push(origin);
+            self.unknown
+                .push((name.to_owned(), Given { origin, value }));
             return None;
         }
         match self.given.entry(name.to_owned()) {
-            Entry::Occupied(given) => Some(given.get().origin.clone()),
+            Entry::Occupied(given) => {
+                let other = (name == DATA_DIR).then_some(Given { origin, value });
+                self.other_data_dirs.extend(other);
+                Some(given.get().origin.clone())
+            }
             Entry::Vacant(place) => {
                 place.insert(Given { origin, value });
                 None
@@ -243,11 +301,39 @@ impl Settings {
         }
     }
 
-    fn warn_of_unknown(&mut self) {
-        if !self.unknown.is_empty() {
-            let unknown = self.unknown.join(", ");
-            self.warnings
-                .push(format!("ignoring unknown settings: {unknown}"));
+    /// Rejects the names that are misspelled, by the rules of [`unknown`], and warns of the others.
+    fn check_unknown(&mut self, is_etcd_style: bool) -> Result<(), Failure> {
+        let visible = self.serve.get_arguments().filter(|it| !it.is_hide_set());
+        let settings = Vec::from_iter(visible.filter_map(Arg::get_long));
+        let (mut misspelled, mut ignored) = (Vec::new(), Vec::new());
+        for (name, given) in &self.unknown {
+            let origin = given.origin.as_str();
+            let nearest = unknown::nearest(&name.replace('_', "-"), &settings).unwrap_or_default();
+            // A misspelled `members` would itself make the start one in etcd's style.
+            let is_ours = origin.starts_with(CONCLAVE_PREFIX)
+                || !given.is_variable() && unknown::resembles(name, "members");
+            if is_etcd_style && !is_ours
+                || given.is_variable() && !unknown::resembles(name, nearest)
+            {
+                ignored.push(origin);
+            } else if let Some((prefix, _)) = origin.split_once('_').filter(|_| given.is_variable())
+            {
+                let nearest = nearest.to_uppercase().replace('-', "_");
+                misspelled.push(format!(
+                    "{origin} is no setting; did you mean {prefix}_{nearest}?"
+                ));
+            } else {
+                misspelled.push(format!("{origin} is no setting; did you mean `{nearest}`?"));
+            }
+        }
+        if !ignored.is_empty() {
+            let warning = format!("ignoring unknown settings: {}", ignored.join(", "));
+            self.warnings.push(warning);
+        }
+        if misspelled.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::new(USAGE, misspelled.join(" ")))
         }
     }
 
@@ -264,6 +350,10 @@ impl Settings {
 }
 
 impl Given {
+    fn is_variable(&self) -> bool {
+        name_of(&self.origin).is_some()
+    }
+
     fn as_switch(&self) -> Option<bool> {
         self.value.to_str().and_then(boolean)
     }
@@ -287,6 +377,13 @@ impl Given {
         }
         flag.push("=");
         match self.value.to_str() {
+            // Neither systemd nor Docker strips a comment at the end of a line.
+            Some(value) if self.is_variable() && !SECRETS.contains(&name) && has_comment(value) => {
+                let origin = &self.origin;
+                let message =
+                    format!("{origin} ends in a comment: `{value}`; give that its own line");
+                Err(Failure::new(USAGE, message))
+            }
             Some(value) if is_list(own) => {
                 let list = entries(value);
                 flag.push(list.join(","));
@@ -309,7 +406,7 @@ impl Given {
         let trimmed = value.trim();
         let is_quoted =
             |quote| trimmed.len() > 1 && trimmed.starts_with(quote) && trimmed.ends_with(quote);
-        let is_path = own.get_long() == Some("data-dir");
+        let is_path = own.get_long() == Some(DATA_DIR);
         let what = match trimmed {
             _ if is_quoted('"') || is_quoted('\'') => "quotes",
             _ if is_path && trimmed != value => "spaces",
@@ -335,6 +432,24 @@ impl Given {
             }
         }
     }
+}
+
+/// The names of the server's own settings.
+pub(crate) fn names() -> Vec<String> {
+    let serve = Settings::new().serve;
+    let names = serve.get_arguments().filter_map(Arg::get_long);
+    names.map(str::to_owned).collect()
+}
+
+/// The setting that a variable would name, if it has the prefix for that.
+pub(crate) fn name_of(variable: &str) -> Option<String> {
+    let mut prefixes = [CONCLAVE_PREFIX, ETCD_PREFIX].into_iter();
+    let name = prefixes.find_map(|it| variable.strip_prefix(it))?;
+    Some(stable_name(&name.to_lowercase().replace('_', "-")).to_owned())
+}
+
+fn has_comment(value: &str) -> bool {
+    value.split_whitespace().any(|word| word.starts_with('#'))
 }
 
 /// The non-empty environment variables.
@@ -397,7 +512,7 @@ mod tests {
         let environment = environment.map(|(name, value)| (name.into(), value.into()));
         let args = prepare(args, environment)?;
         let args: Vec<&str> = args.iter().map(|arg| arg.to_str().unwrap()).collect();
-        Ok(args.join(" "))
+        Ok(args.join(" ").replace(" --etcd-style", ""))
     }
 
     fn flags(line: &str) -> String {
@@ -516,11 +631,7 @@ mod tests {
     fn config_file_ranks_between_conclave_and_etcd_variables() {
         let directory = conclave_testkit::Scratch::new("settings");
         let file = directory.join("etcd.yml");
-        std::fs::write(
-            &file,
-            "name: file\ndata-dir: /f\nmax-txn-ops: 5\nno-such: 1\n",
-        )
-        .unwrap();
+        std::fs::write(&file, "name: file\ndata-dir: /f\nmax-txn-ops: 5\n").unwrap();
         let environment = [
             ("ETCD_CONFIG_FILE", file.to_str().unwrap()),
             ("ETCD_MAX_TXN_OPS", "7"),
@@ -531,6 +642,48 @@ mod tests {
         let config = format!("--config-file={}", file.display());
         let rest = "--data-dir=/ours --log-level=debug --max-txn-ops=5 --name=given";
         assert_eq!(line, format!("conclave serve {config} {rest}"));
+    }
+
+    #[test]
+    fn a_misspelled_variable_is_rejected_with_the_nearest_setting() {
+        for (variable, nearest) in [
+            ("CONCLAVE_TRUSTED_CA", "CONCLAVE_TRUSTED_CA_FILE?"),
+            ("CONCLAVE_MEMBER", "CONCLAVE_MEMBERS?"),
+            ("CONCLAVE_DATADIR", "CONCLAVE_DATA_DIR?"),
+            ("CONCLAVE_NAEM", "CONCLAVE_NAME?"),
+            ("CONCLAVE_PEER_CA_FILE", "CONCLAVE_PEER_"),
+            ("CONCLAVE_CLIENT_TRUSTED_CA_FILE", "TRUSTED_CA_FILE?"),
+            ("ETCD_CLIENT_CERT_AUHT", "ETCD_CLIENT_CERT_AUTH?"),
+        ] {
+            let failure = prepared("conclave serve", &[(variable, "x")]).unwrap_err();
+            assert!(failure.message.contains(nearest), "{failure}");
+        }
+        let in_etcd_style = "conclave serve --listen-peer-urls http://h:1";
+        assert!(prepared(in_etcd_style, &[("ETCD_CLIENT_CERT_AUHT", "1")]).is_ok());
+        assert!(prepared(in_etcd_style, &[("CONCLAVE_MEMBER", "x")]).is_err());
+    }
+
+    #[test]
+    fn variables_with_other_purposes_stop_no_start() {
+        let ours = "VERSION HOME OPTS IMAGE URL QUEUE CERT KEY JOB_KEY LOCK_NAME ELECTION_NAME PORT \
+            SERVICE_HOST PORT_2379_TCP_ADDR PEERS_SERVICE_PORT_PEER METRICS_PORT AUTH_JWT_TOKEN_FILE";
+        let etcds = "VERSION ROOT_PASSWORD DAEMON_USER VOLUME_DIR ON_K8S DISABLE_STORE_MEMBER_ID";
+        for (prefix, names) in [(CONCLAVE_PREFIX, ours), (ETCD_PREFIX, etcds)] {
+            for name in names.split_whitespace() {
+                let line = prepared("conclave serve", &[(&format!("{prefix}{name}"), "x")]);
+                assert_eq!(line.unwrap(), "conclave serve");
+            }
+        }
+        for setting in names() {
+            assert!(!unknown::is_for_others(&setting), "{setting}");
+        }
+    }
+
+    #[test]
+    fn a_comment_after_a_variable_is_rejected() {
+        let failure = prepared("conclave serve", &[("CONCLAVE_NAME", "a  # first")]).unwrap_err();
+        assert!(failure.message.contains("ends in a comment"), "{failure}");
+        assert!(prepared("conclave serve", &[("CONCLAVE_NAME", "a#1")]).is_ok());
     }
 
     #[test]

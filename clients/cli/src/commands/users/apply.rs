@@ -12,7 +12,7 @@ use super::{
     when_available,
 };
 use crate::common::{
-    failure::{Failure, USAGE},
+    failure::{Failure, GENERAL, USAGE},
     global::Global,
     namespace,
     output::{self, Format, plain},
@@ -21,6 +21,7 @@ use crate::common::{
 pub(super) const HELP: &str = "\
 Each listed role gets exactly its grants, and each listed user exactly its roles. A grant takes the
 flags of `role grant` as keys. The command waits for the cluster, and never changes root.
+If the cluster has other users, it names them and exits with 1, unless it has --prune or --keep-others.
 
 Example:
   conclave auth apply users.yaml --prune --dry-run
@@ -42,6 +43,9 @@ pub(super) struct ApplyArgs {
     /// Also delete the users and roles that the file does not list.
     #[arg(long)]
     prune: bool,
+    /// Leave those alone. Without this flag or --prune, such users make the command fail.
+    #[arg(long, conflicts_with = "prune")]
+    keep_others: bool,
     /// Only print the changes.
     #[arg(long)]
     dry_run: bool,
@@ -55,7 +59,7 @@ pub(super) async fn run(args: &ApplyArgs, client: &Client, global: &Global) -> R
     let users = &client.users();
     let mut made: Vec<Value> = Vec::new();
     // After an interruption, only a new comparison shows what is left to do.
-    let is_enabled = when_available(async || {
+    let (is_enabled, others) = when_available(async || {
         let is_enabled = users.is_enabled().await?;
         let mut current = read(users).await?;
         if is_enabled {
@@ -75,13 +79,26 @@ pub(super) async fn run(args: &ApplyArgs, client: &Client, global: &Global) -> R
                 output::text(&format!("{}\n", change.text())).ok();
             }
         }
-        Ok(is_enabled)
+        let others = current
+            .users
+            .keys()
+            .filter(|it| !declared.users.contains_key(*it));
+        Ok((is_enabled, Vec::from_iter(others.cloned())))
     })
     .await?;
     if !is_enabled {
         output::report_line("authentication is disabled, so every client still has full access");
     }
-    summarize(&made, args.dry_run, global.output)
+    summarize(&made, args.dry_run, global.output)?;
+    if args.prune || args.keep_others || others.is_empty() {
+        return Ok(0);
+    }
+    let message = format!(
+        "these users are not in the file, and keep their access: {}; delete them with --prune, or add \
+         --keep-others",
+        others.join(", ")
+    );
+    Err(Failure::new(GENERAL, message))
 }
 
 async fn read(users: &Users) -> Result<Accounts, Error> {
@@ -123,12 +140,12 @@ pub(super) fn refusal(message: String) -> Error {
     Error::InvalidArgument { reason, message }
 }
 
-fn summarize(changes: &[Value], dry_run: bool, format: Format) -> Result<u8, Failure> {
+fn summarize(changes: &[Value], dry_run: bool, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => output::json(&json!({ "changes": changes, "dry_run": dry_run }))?,
         Format::Table if changes.is_empty() => output::text("nothing to change\n")?,
         Format::Table if dry_run => output::text("this was a dry run; nothing has changed\n")?,
         Format::Table => output::text("applied\n")?,
     }
-    Ok(0)
+    Ok(())
 }

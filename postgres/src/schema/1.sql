@@ -1,18 +1,13 @@
--- The schema of Conclave, version 1, for PostgreSQL 13 or later.
--- This is one statement, which changes nothing if the schema is installed.
-DO $conclave$
+-- Version 1: the outbox, the fences, and the functions for applications and for the relay.
+<<version_1>>
 BEGIN
 
--- A concurrent installation waits here. The key is "conclave" in ASCII.
-PERFORM pg_catalog.pg_advisory_xact_lock(7165066905468892773);
--- That lock does not refresh the session's cache of names, but reading a table does.
-PERFORM FROM pg_catalog.pg_namespace LIMIT 1;
 IF pg_catalog.to_regnamespace('conclave') IS NULL THEN
     -- With IF NOT EXISTS, this would need the privilege CREATE even if the schema exists.
     CREATE SCHEMA conclave;
 ELSIF pg_catalog.to_regclass('conclave.outbox') IS NOT NULL
     AND pg_catalog.to_regproc('conclave.relay_backlog') IS NOT NULL THEN
-    RETURN;
+    EXIT version_1;
 END IF;
 
 -- One row, whose ID names the relay's lock and queue. The relay draws a new one if it is missing.
@@ -262,4 +257,4 @@ $$;
 REVOKE ALL ON FUNCTION conclave.checked_option, conclave.enqueue, conclave.fence, conclave.relay_start,
     conclave.relay_read, conclave.relay_delete, conclave.relay_reject, conclave.relay_backlog FROM PUBLIC;
 
-END $conclave$;
+END version_1;
