@@ -13,9 +13,10 @@ COPY --from=build /src/target/release/conclave /usr/local/bin/conclave
 # A new volume inherits the owner of this directory.
 COPY --from=build --chown=65532:65532 /data /var/lib/conclave
 
-# A container's own CONCLAVE_* or ETCD_* variables override these defaults.
+# A container's own CONCLAVE_* or ETCD_* variables override these defaults. The server refuses to
+# found a cluster at this address without users, client certificates or CONCLAVE_TRUSTED_NETWORK.
 ENV ETCD_DATA_DIR=/var/lib/conclave \
-    ETCD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
+    CONCLAVE_DEFAULT_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
     ETCD_ADVERTISE_CLIENT_URLS=http://localhost:2379
 VOLUME /var/lib/conclave
 EXPOSE 2379 2380

@@ -18,6 +18,8 @@ x-member: &member
 x-cluster: &cluster
   CONCLAVE_MEMBERS: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
   CONCLAVE_LISTEN_PEER_URLS: http://0.0.0.0:2380
+  # No users and no TLS, since the ports below are published on 127.0.0.1 only.
+  CONCLAVE_TRUSTED_NETWORK: all
 
 services:
   n1:

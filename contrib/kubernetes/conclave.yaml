@@ -1,5 +1,6 @@
 # A three-member cluster for Kubernetes 1.30 or later. Set `image` in a copy of this file, then follow
 # docs/operating/kubernetes.md#without-helm. For TLS, users and backups, use the Helm chart.
+# Every pod that can reach the members has full access.
 # Generated from contrib/helm/conclave by `.ci/kubernetes generate`.
 ---
 apiVersion: policy/v1
@@ -138,6 +139,15 @@ spec:
             # A private subdirectory: the volume's root belongs to root, and may hold lost+found.
             - name: CONCLAVE_DATA_DIR
               value: /var/lib/conclave/default
+            # Every pod that can reach these ports has full access.
+            - name: CONCLAVE_TRUSTED_NETWORK
+              value: all
+            # Growing again starts pods with the volumes of removed members.
+            - name: CONCLAVE_REJOIN
+              value: "true"
+            # Once this file exists, no empty cluster starts.
+            - name: CONCLAVE_HAS_RUN_FILE
+              value: /etc/conclave/has-run/marker
             - name: CONCLAVE_MEMBERS
               value: conclave-0=http://conclave-0.$(DOMAIN):2380,conclave-1=http://conclave-1.$(DOMAIN):2380,conclave-2=http://conclave-2.$(DOMAIN):2380
           envFrom:
@@ -191,6 +201,14 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/conclave
+            - name: has-run
+              mountPath: /etc/conclave/has-run
+              readOnly: true
+      volumes:
+        - name: has-run
+          configMap:
+            name: conclave-has-run
+            optional: true
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -22,7 +22,10 @@ shrink:
 
 bootstrap:
   # Whether an empty cluster starts if all volumes are empty and there is no backup to restore.
+  # Even then, only the first does: a hook notes in the ConfigMap NAME-has-run that a cluster has run.
   enabled: true
+  # On this day in UTC, such as 2027-01-31, an empty cluster starts despite that note and `restore.strict`.
+  foundEmpty: ""
 
 # The most state that the cluster keeps in memory, in Mi or Gi. Job bodies on disk do not count.
 quota: 2Gi
@@ -53,6 +56,10 @@ settings: {}
 # Set it if the pods have IPv6 addresses only.
 ipv6: false
 
+# Gives full access to every pod that can reach these ports: clients, peers or all. Without it, the client port
+# needs `auth.enabled` or `tls.requireClientCertificates`, and the peer port needs `tls.enabled`.
+trustedNetwork: ""
+
 tls:
   # Encrypts the client port and the peer port, with certificates from Secrets or from cert-manager.
   enabled: false
@@ -69,7 +76,7 @@ tls:
     clusterDomain: cluster.local
   # Whether clients need a certificate from the CA of the client port.
   requireClientCertificates: false
-  # Also accepts plaintext on both ports, while a running cluster changes to TLS.
+  # Also accepts plaintext on both ports, while a running cluster changes to TLS. Certificates then protect neither.
   allowPlaintext: false
 
 auth:
@@ -130,8 +137,12 @@ restore:
   # which all members then mount. NAME-*.db is the newest of a series. By default, that at `backup.url`.
   from: ""
   # Whether the pods wait, rather than start an empty cluster, if no backup matches `from` but its folder
-  # has others, as after a release was installed under another name. Releases that share a folder cannot use it.
-  strict: false
+  # has others, as after a release was installed under another name. Releases that share a folder set it to false.
+  strict: true
+  # Restores a backup of a release with another name or namespace, as for staging.
+  foreign: false
+  # With `foreign` or `snapshot`: this release replaces that one, and takes over its backups and its relays' database.
+  keepFounding: false
   # A file on a `backup.claim` that members cannot share. While it is set, only the first member runs.
   snapshot: ""
   # For `snapshot`: the flag --large-revisions of `conclave snapshot restore`.
@@ -201,7 +212,10 @@ extraVolumes: []
 extraVolumeMounts: []
 
 networkPolicy:
-  # Opens the peer port to the members only. The lists take the entries of an ingress rule's `from`.
+  # Opens the peer port to the members only, and all other ports to everyone. It applies without `enabled`, if
+  # users or certificates protect the client port. Policies add up, so set it to false if you have your own.
+  peers: true
+  # Restricts all ports. The lists take the entries of an ingress rule's `from`.
   enabled: false
   # Who may reach the client port. By default, the pods of this namespace.
   clients:

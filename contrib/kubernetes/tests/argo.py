@@ -21,12 +21,14 @@ def sync(cluster: Cluster, rendered: str, *commands: str) -> None:
 def run_hooks(cluster: Cluster, documents: list[str], phase: str) -> None:
     hooks = [it for it in documents if re.search(f"helm.sh/hook: .*{phase}-(install|upgrade)", it)]
     for hook in sorted(hooks, key=weight):
+        cluster.execute("kubectl delete --ignore-not-found --filename=-", hook)
         name = cluster.execute("kubectl create --output=name --filename=-", hook).strip()
         if name.startswith("job"):
             end = "--for=jsonpath='{.status.conditions[0].status}'=True --timeout=3m"
             outcome = "--output=jsonpath='{.status.conditions[0].type}'"
             assert "Fail" not in cluster.execute(f"kubectl wait {end} {outcome} {name}"), name
-    cluster.execute("kubectl delete --filename=-", "\n---\n".join(hooks))
+    temporary = [it for it in hooks if "hook-succeeded" in it]
+    cluster.execute("kubectl delete --filename=-", "\n---\n".join(temporary))
 
 
 def weight(hook: str) -> int:

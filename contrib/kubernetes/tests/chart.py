@@ -13,6 +13,7 @@ from kubelet import expand
 from operating import prepare_section
 
 CHART = REPOSITORY / "contrib/helm/conclave"
+TRUST = "--set=trustedNetwork=all"
 BACKUP = "backup.enabled=true,backup.claim=backups"
 AUTH = "auth.enabled=true,auth.secret=root"
 BUCKET = "backup.enabled=true,backup.url=s3://bucket/a/,backup.secret=s3"
@@ -34,10 +35,16 @@ OPTIONS = {
     f"{RESTORE},restore.largeRevisions=true": "--large",
     "bootstrap.enabled=false": "CONCLAVE_JOIN:",
     f"{BUCKET},backup.caSecret=ca": f'FROM: "s3://bucket/a/{NAMESPACE}_conclave-*.db"',
-    f"{BUCKET},restore.strict=true": 'CONCLAVE_RESTORE_STRICT: "true"',
+    BUCKET: 'CONCLAVE_RESTORE_STRICT: "true"',
+    "restore.strict=false": 'CONCLAVE_RESTORE_STRICT: "false"',
+    f"{BUCKET},restore.foreign=true": "CONCLAVE_RESTORE_FOREIGN",
+    f"{RESTORE},restore.keepFounding=true": "--keep-founding",
+    "restore.keepFounding=true": "CONCLAVE_KEEP_FOUNDING",
+    "bootstrap.foundEmpty=2027-01-31": 'CONCLAVE_FOUND_EMPTY: "2027-01-31"',
     "restore.from=s3://other/a.db": 'FROM: "s3://other/a.db"',
     f"{RESTORE},restore.from=a-*.db": 'FROM: "/backups/a-*.db"',
     f"{AUTH},auth.users.a.secret=b,auth.users.a.secretKey=c,auth.users.gone=null": "key: c\n",
+    f"{AUTH},auth.users.a.secret=b": "--keep-others",
     f"{AUTH},auth.prune=true": "--prune",
     "auth.kubernetes.enabled=true,auth.kubernetes.audience=a": "k8s,audience=a,",
     f"{ISSUER},auth.issuers[0].claim=d,auth.issuers[0].keys=https://e": "c,claim=d,keys=https://e",
@@ -124,6 +131,10 @@ MISTAKES = {
     "relay.enabled=true": "needs relay.secret",
     f"{RELAY},{AUTH}": "relay.user must name",
     f"{RELAY},relay.user=a": "relay.user must name",
+    "trustedNetwork=yes": "trustedNetwork",
+    "settings.trusted-network=all": "set trustedNetwork instead",
+    "bootstrap.foundEmpty=today": "foundEmpty",
+    "restore.foreign=true": "without restore.from",
     "settings.members=a": "is not allowed",
     "settings.quota-backend-bytes=1": "set quota instead",
     f"{CERT_MANAGER},settings.client-cert-auth=true": "needs tls.requireClientCertificates",
@@ -132,7 +143,7 @@ MISTAKES = {
 
 
 def template(values: str, release: str = "conclave", namespace: str = NAMESPACE) -> list[str]:
-    options = [f"--namespace={namespace}", "--kube-version=1.30.0-gke.1", f"--set={values}"]
+    options = [f"--namespace={namespace}", "--kube-version=1.30.0-gke.1", TRUST, f"--set={values}"]
     return ["helm", "template", release, str(CHART), *options]
 
 
@@ -180,6 +191,27 @@ def reject_mistakes(_: Cluster) -> None:
         expect_mistake(values, reason)
 
 
+def protect_each_port(_: Cluster) -> None:
+    certificates = f"{CERT_MANAGER},tls.requireClientCertificates=true"
+    for values, needed in {
+        "trustedNetwork=": "all",
+        "trustedNetwork=peers": "all",
+        "trustedNetwork=,networkPolicy.enabled=true": "all",
+        f"trustedNetwork=,{AUTH}": "peers",
+        f"trustedNetwork=,{CERT_MANAGER}": "clients",
+        f"trustedNetwork=,{certificates},tls.allowPlaintext=true": "all",
+    }.items():
+        expect_mistake(values, f"add --set trustedNetwork={needed}")
+        run(*template(f"{values},trustedNetwork={needed}"))
+    for values in [certificates, f"{CERT_MANAGER},{AUTH}"]:
+        objects = accept(run(*template(f"trustedNetwork=,{values}")))
+        (policy,) = (it["spec"] for it in objects if it["kind"] == "NetworkPolicy")
+        (public,) = (it["ports"] for it in policy["ingress"] if "from" not in it)
+        ports = {n for it in public for n in range(it["port"], it.get("endPort", it["port"]) + 1)}
+        assert ports >= {2379, 2381} and 2380 not in ports
+    assert "NetworkPolicy" not in run(*template(f"{AUTH},networkPolicy.peers=false"))
+
+
 def restore_only_the_first_member(cluster: Cluster) -> None:
     specs = {it["kind"]: it.get("spec", {}) for it in accept(run(*template(f"{RESTORE},{AUTH}")))}
     assert "Job" not in specs, "a hook can fail the revision of a restore"
@@ -199,7 +231,7 @@ def scale_without_a_restart(_: Cluster) -> None:
 def keep_the_released_volumes(_: Cluster) -> None:
     """Only a release that is known to be new gets the larger default."""
     assert "storage: 20Gi" in run(*template(""))
-    assert "storage: 30Gi" in run("helm", "install", "new", CHART, "--dry-run=server")
+    assert "storage: 30Gi" in run("helm", "install", "new", CHART, TRUST, "--dry-run=server")
 
 
 def ignore_the_stored_number_of_founders(_: Cluster) -> None:
@@ -221,6 +253,7 @@ def meet_a_platforms_rules(cluster: Cluster) -> None:
         "auth": {"enabled": True, "secret": "root"},
         "backup": {"enabled": True, "claim": "backups"},
         "serviceAccount": {"create": True},
+        "trustedNetwork": "peers",
         "fixedIds": False,
         "resources": {"cpuLimit": 1.5},
         "podAnnotations": {"mesh": "on", "team": "a"},
@@ -250,7 +283,7 @@ def keep_the_users_instance_label(_: Cluster) -> None:
     labels = ",".join(rf"{it}.app\.kubernetes\.io/instance=ours" for it in paths)
     values = "podMonitor.enabled=true,alerts.enabled=true"
     plain, labelled = run(*template(values)), run(*template(f"{values},{labels}"))
-    assert labelled.count("/instance: ours") == len(paths) + 1, "podLabels also apply to the hook"
+    assert labelled.count("/instance: ours") == len(paths) + 2, "podLabels also apply to hooks"
     assert labelled.count("/instance:") == plain.count("/instance:"), "a duplicate key"
 
 

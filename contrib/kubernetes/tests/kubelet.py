@@ -5,6 +5,7 @@ that, like the image, has no shell.
 """
 
 import base64
+import functools
 import http.client
 import json
 import os
@@ -15,7 +16,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from common import CORE, LAST_RELEASE, REPOSITORY, SUBNET, Object, run
+from common import CORE, LAST_RELEASE, LAST_RELEASE_COMMIT, REPOSITORY, SUBNET, Object, run
 
 if TYPE_CHECKING:
     from cluster import Cluster
@@ -28,9 +29,13 @@ CHEAP_LOGINS = {"CONCLAVE_BCRYPT_COST": "4"}
 IO_THREADS = {"CONCLAVE_IO_THREADS": "2"}
 
 
-def image_defaults() -> tuple[list[str], dict[str, str]]:
+@functools.cache
+def image_defaults(is_released: bool) -> tuple[list[str], dict[str, str]]:
     """Returns the Dockerfile's entrypoint and environment."""
-    lines = (REPOSITORY / "Dockerfile").read_text().replace("\\\n", " ").splitlines()
+    text = (REPOSITORY / "Dockerfile").read_text()
+    if is_released:
+        text = run("git", "-C", REPOSITORY, "show", f"{LAST_RELEASE_COMMIT}:Dockerfile")
+    lines = text.replace("\\\n", " ").splitlines()
     fields = dict(line.split(" ", 1) for line in lines if line.startswith(("ENV ", "ENTRYPOINT ")))
     variables = dict(pair.split("=", 1) for pair in fields["ENV"].split())
     return json.loads(fields["ENTRYPOINT"]), {"PATH": "/usr/local/bin", **variables}
@@ -178,13 +183,16 @@ class Pod:
                 os.chown(path, -1, group)
             directory.chmod(0o2775)
 
+    def is_released(self) -> bool:
+        return bool(self.container["image"].endswith(f":{LAST_RELEASE}"))
+
     def mount(self) -> None:
         self.root = self.cluster.scratch / f"{self.sandbox}-{self.container['name']}"
         self.root.mkdir()
         run("mount", "--bind", "-o", "ro", self.cluster.image, self.root)
         run("mount", "--rbind", "/proc", self.root / "proc")
         run("mount", "--bind", "/dev/null", self.root / "dev/null")
-        if self.container["image"].endswith(f":{LAST_RELEASE}"):
+        if self.is_released():
             released = REPOSITORY / f"target/released/conclave-{LAST_RELEASE}"
             run("mount", "--bind", "-o", "ro", released, self.root / "usr/local/bin/conclave")
         for mount in self.container.get("volumeMounts", []):
@@ -224,7 +232,9 @@ class Pod:
         """Wraps a command so that it runs in the container."""
         context = self.spec["securityContext"]
         user = f"--userspec={context['runAsUser']}:{context['runAsGroup']}"
-        variables = image_defaults()[1] | CHEAP_LOGINS | IO_THREADS | self.variables
+        variables = (
+            image_defaults(self.is_released())[1] | CHEAP_LOGINS | IO_THREADS | self.variables
+        )
         return [
             *("nsenter", f"--net=/run/netns/{self.sandbox}", "env", "-i"),
             *(f"{name}={value}" for name, value in variables.items()),
@@ -238,7 +248,8 @@ class Pod:
         # The kubelet remembers Secrets and ConfigMaps while the API server is down.
         if self.cluster.is_api_up:
             self.variables = self.environment()
-        command = self.container.get("command", image_defaults()[0]) + self.container["args"]
+        entrypoint = image_defaults(self.is_released())[0]
+        command = self.container.get("command", entrypoint) + self.container["args"]
         command = [expand(word, self.variables) for word in command]
         with self.log.open("a") as log:
             self.process = subprocess.Popen(self.inside(command), stdout=log, stderr=log)

@@ -34,7 +34,7 @@ def log_in_with_a_service_account(cluster: Cluster) -> None:
     if not cluster.find(f"{CORE}/secrets/conclave-root"):
         cluster.execute("kubectl create secret generic conclave-root --from-literal=password=a")
     cluster.execute("kubectl create namespace shop")
-    install = ("helm upgrade", "helm upgrade --install --values issuers.yaml")
+    install = ("helm upgrade", "helm upgrade --install -f issuers.yaml --set trustedNetwork=peers")
     chart, application = prepare_section(cluster, "A pod", install, page=LOGINS)
     notes = "".join(map(cluster.execute, chart.splitlines()))
     assert 'audience: "conclave.coordination"' in notes, notes

@@ -56,6 +56,7 @@ SCENARIOS: dict[str, list[Callable[[Cluster], None]]] = {
     "chart": [
         chart.accept_each_option,
         chart.reject_mistakes,
+        chart.protect_each_port,
         chart.restore_only_the_first_member,
         chart.reject_images_that_are_too_old,
         chart.scale_without_a_restart,
@@ -104,6 +105,7 @@ SCENARIOS: dict[str, list[Callable[[Cluster], None]]] = {
         runbooks.restore_from_a_shared_volume,
         runbooks.uninstall,
     ],
+    "trial": [runbooks.start_an_empty_cluster_only_once],
     "logins": [
         logins.log_in_with_a_service_account,
         logins.deploy_from_gitlab,

@@ -9,6 +9,8 @@ from common import CORE, MANUAL, NAMESPACE
 STATEFUL_SET = f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/conclave"
 UPGRADE = "helm upgrade conclave contrib/helm/conclave --reset-then-reuse-values"
 ROLLOUT = "kubectl rollout status statefulset/conclave"
+# Overrides the variables of a member's pod.
+NO_TLS = "--cacert= --cert= --key="
 
 
 def prepare_section(
@@ -92,10 +94,10 @@ def expect_clean_start(cluster: Cluster, size: int = 3) -> None:
 
 def expect_secure(cluster: Cluster) -> None:
     expect_rejected(cluster, "kv get data/first --user=", "authentication|permission denied")
-    plain = "--endpoints http://127.0.0.1:2379"
+    plain = f"{NO_TLS} --endpoints http://127.0.0.1:2379"
     expect_rejected(cluster, f"status --check {plain}", "127.0.0.1:2379")
     for pod in cluster.members().values():
-        assert "can pose as a member" not in pod.log.read_text()
+        assert "CONCLAVE_TRUSTED_NETWORK" not in pod.variables
 
 
 def expect_live_but_not_ready(cluster: Cluster, name: str) -> None:

@@ -10,6 +10,7 @@ from extensions import issue_certificates
 from kubelet import volume
 from object_storage import write_variables
 from operating import (
+    NO_TLS,
     ROLLOUT,
     STATEFUL_SET,
     UPGRADE,
@@ -89,12 +90,13 @@ def move_to_helm(cluster: Cluster) -> None:
 def change_to_tls_from_cert_manager(cluster: Cluster) -> None:
     # Argo CD would first run this hook, while there is neither TLS nor a certificate.
     values = "tls.enabled=true,tls.certManager.enabled=true,tls.allowPlaintext=true"
+    values += ",trustedNetwork=all"
     hook = f"helm template conclave contrib/helm/conclave -s templates/shrink.yaml --set {values}"
     argo.run_hooks(cluster, [cluster.execute(hook)], "pre")
     cluster.controllers.append(issue_certificates)
     follow(cluster, "Change a running cluster to TLS")
     cluster.controllers.clear()
-    conclave(cluster, "kv get data/first --endpoints http://conclave:2379")
+    conclave(cluster, f"kv get data/first {NO_TLS} --endpoints http://conclave:2379")
     follow(cluster, "Change a running cluster to TLS", 1)
     expect_healthy(cluster)
 
@@ -103,7 +105,8 @@ def add_users_and_client_certificates(cluster: Cluster) -> None:
     """The same command adds a member, which must join with both."""
     cluster.execute("kubectl create secret generic root --from-literal=password='a:$(B) c'")
     values = "auth.enabled=true,auth.secret=root,tls.requireClientCertificates=true"
-    cluster.execute(f"{UPGRADE} --set {values},settings.client-cert-auth=true,replicas=4")
+    values += ",settings.client-cert-auth=true,trustedNetwork="
+    cluster.execute(f"{UPGRADE} --set {values},replicas=4")
     cluster.execute(ROLLOUT)
     expect_healthy(cluster, 4)
     expect_secure(cluster)
@@ -129,6 +132,18 @@ def start_no_empty_cluster(cluster: Cluster) -> None:
     expect_live_but_not_ready(cluster, "conclave-0")
     log = cluster.pods["conclave-0"].log
     cluster.wait("the reason to wait", lambda: "there is no snapshot" in log.read_text())
+
+
+def start_an_empty_cluster_only_once(cluster: Cluster) -> None:
+    cluster.execute("helm install conclave contrib/helm/conclave --set trustedNetwork=all")
+    cluster.execute(ROLLOUT)
+    expect_clean_start(cluster)
+    lose_volumes(cluster, *cluster.members())
+    expect_live_but_not_ready(cluster, "conclave-0")
+    log = cluster.pods["conclave-0"].log
+    cluster.wait("the reason to wait", lambda: "a cluster has run" in log.read_text())
+    follow(cluster, "Start empty again")
+    expect_clean_start(cluster)
 
 
 def uninstall(cluster: Cluster) -> None:
@@ -171,8 +186,7 @@ def found_a_cluster_with_the_first_chart(cluster: Cluster) -> None:
     chart = ("contrib/helm/conclave", f"{first} --set-string image.tag={LAST_RELEASE}")
     bucket = "url: s3://backups/production\n  secret: conclave-s3"
     default_size = ("storage:\n  size: 30Gi\n", "")
-    claim, lenient = (bucket, "claim: conclave-backups"), ("restore:\n  strict: true\n", "")
-    follow(cluster, "Install", 1, chart, default_size, claim, lenient)
+    follow(cluster, "Install", 1, chart, default_size, (bucket, "claim: conclave-backups"))
     expect_clean_start(cluster)
     assert "CONCLAVE_MEMBERS" not in cluster.pods["conclave-0"].variables
     assert are_backups_suspended(cluster)

@@ -133,10 +133,13 @@ run_at() {
 install_package() { on "$1" "cd /dist; $(block install 'Debian and Ubuntu')"; }
 
 # Prints the manual's commands for a member of a first cluster, without the line that names it.
-first_cluster() { block install 'A first cluster' | sed 1d; }
+first_cluster() { block install 'A first cluster' 2 | sed 1d; }
 
-# Prints the same without the line that starts the member.
-first_settings() { first_cluster | sed '$d'; }
+# Prints the same for a trusted network, as the manual's other pages assume.
+open_cluster() {
+    first_cluster | sed -E "/^install |_FILE=|_USER=|_PASSWORD=/d; s/https:/http:/g
+        s/.*CREATE_ROOT.*/$(block install 'On a trusted network')/"
+}
 
 # Memory stands for the disk.
 use_dedicated_disk() { on "$1" "$(block install 'A dedicated disk' | sed 's/LABEL=conclave/tmpfs/; s/ auto / tmpfs /')"; }
@@ -152,9 +155,9 @@ has_voters() {
     has_key
 }
 
-# Starts a, b and c as the manual says, and writes one key.
+# Starts a, b and c on a trusted network, and writes one key.
 start_three() {
-    on 'a b c' "$(first_cluster)"
+    on 'a b c' "$(open_cluster)"
     are_ready 'a b c'
     on f 'conclave kv put key value'
 }

@@ -35,7 +35,7 @@ write)
     ;;
 read)
     conclave check-data data
-    conclave snapshot restore snapshot.db --data-dir restored
+    conclave snapshot restore snapshot.db --data-dir restored --former-holders-stopped
     for directory in data restored; do
         serve "$directory"
         has_the_data

@@ -112,7 +112,7 @@ test_moved_machines_and_another_site_recover() {
     scenario a b c f
     install_package 'a b c f'
     for name in a b c; do in_network_of "$name" ip address add "10.0.0.1${number[$name]}/24" dev eth0; done
-    on 'a b c' "ADDRESS=10.0.0.1\${ADDRESS##*.}; $(first_cluster | sed 's/\([abc]\)\.example/@\1/g; s/@a/10.0.0.11/; s/@b/10.0.0.12/; s/@c/10.0.0.13/')"
+    on 'a b c' "ADDRESS=10.0.0.1\${ADDRESS##*.}; $(open_cluster | sed 's/\([abc]\)\.example/@\1/g; s/@a/10.0.0.11/; s/@b/10.0.0.12/; s/@c/10.0.0.13/')"
     on f 'until conclave kv put key value --endpoints 10.0.0.11:2379; do sleep 0.3; done'
     for name in a b c; do in_network_of "$name" ip address delete "10.0.0.1${number[$name]}/24" dev eth0; done
     recover 'Choose a disk' 'From a surviving disk'
@@ -171,6 +171,24 @@ test_the_last_release_is_upgraded_and_rolled_back() {
     on f 'conclave kv del key'
     follow upgrades 'Roll back after the switch'
     are_ready 'a b c'
+    has_voters 'a b c'
+}
+
+test_the_package_refuses_an_upgrade_that_would_not_start() {
+    local pid='$(systemctl show --value -p MainPID conclave)' deb='/dist/conclave_*_$(dpkg --print-architecture).deb'
+    scenario a b c f
+    install_package f
+    on 'a b c' 'dpkg -i /earlier/*.deb'
+    start_three
+    on a "sed -i /TRUSTED_NETWORK/d /etc/default/conclave
+        before=$pid
+        if dpkg -i $deb 2>errors; then exit 1; fi
+        test $pid = \$before
+        grep -o CONCLAVE_TRUSTED_NETWORK=all errors >>/etc/default/conclave
+        dpkg --configure conclave 2>errors
+        test ! -s errors
+        systemctl restart conclave"
+    are_ready a
     has_voters 'a b c'
 }
 

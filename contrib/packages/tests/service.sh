@@ -71,20 +71,33 @@ test_the_tarball_replaces_a_running_member_without_a_user() {
     on a 'conclave kv get key --endpoints localhost:2379 | grep value; test "$(stat -c %a /etc/default/conclave)" = 600'
 }
 
-test_tls_files_are_read_and_renewed() {
+test_the_first_cluster_has_users_and_renews_its_certificates() {
     local presented='$(openssl s_client -connect a.example:2379 </dev/null 2>/dev/null | openssl x509 || true)'
     scenario a b c f
     install_package 'a b c f'
-    on f "$(block tls 'Set up')"
-    on 'a b c' "$(first_settings | sed s/http:/https:/g)
-        $(block tls 'Set up' 2)
-        echo '$(block tls 'Set up' 3)' >>/etc/default/conclave
-        systemctl start conclave"
-    on f "$(block tls 'Set up' 4 | sed '$d'); until conclave kv put key value; do sleep 0.3; done"
+    on f "$(block install 'A first cluster')"
+    on 'a b c' "$(first_cluster)"
+    on f "$(block install 'A first cluster' 3 | sed '$d')
+        until conclave kv put key value; do sleep 0.3; done
+        $(block install 'A first cluster' 3)
+        if conclave kv get key --user=; then exit 1; fi"
 
     on f "$(block tls 'Set up'); test \"$presented\" != \"\$(openssl x509 <certs/server.pem)\""
     on 'a b c' "$(block tls 'Set up' 2)"
     on f "until [ \"$presented\" = \"\$(openssl x509 <certs/server.pem)\" ]; do sleep 0.3; done"
+}
+
+test_a_lost_disk_starts_no_empty_cluster() {
+    scenario a
+    install_package a
+    use_dedicated_disk a
+    on a 'systemctl start conclave
+        until test -e /var/lib/conclave-has-run/marker; do sleep 0.3; done
+        systemctl stop conclave
+        rm -r /var/lib/conclave/default
+        if systemctl start conclave; then exit 1; fi
+        until journalctl -u conclave | grep -o "CONCLAVE_FOUND_EMPTY=[-0-9]*" >>/etc/default/conclave; do sleep 0.3; done
+        systemctl start conclave'
 }
 
 test_a_cluster_comes_back_although_its_addresses_are_late() {

@@ -80,6 +80,11 @@ labels:
 {{ ternary "https" "http" .Values.tls.enabled }}
 {{- end }}
 
+{{/* Not empty if a client needs a login or a certificate. */}}
+{{- define "conclave.protectsClients" -}}
+{{- if or .Values.auth.enabled (and .Values.tls.requireClientCertificates (not .Values.tls.allowPlaintext)) }}true{{ end }}
+{{- end }}
+
 {{/* The Service's host. A pod's search path adds the cluster domain. */}}
 {{- define "conclave.host" -}}
 {{ include "conclave.name" . }}.{{ .Release.Namespace }}.svc

@@ -67,6 +67,9 @@ volumes:
 {{- $args := list "auth" "apply" "/etc/conclave/users/users.yaml" }}
 {{- if $auth.prune }}
 {{- $args = append $args "--prune" }}
+{{- else if not (regexMatch `^v?0\.1\.7(\D|$)` .Values.image.tag) }}
+{{- /* 0.1.7 keeps them without this flag, which it lacks. */}}
+{{- $args = append $args "--keep-others" }}
 {{- end }}
 {{- $file := include "conclave.usersAccess" (list (print (include "conclave.name" .) "-users") $passwords) }}
 ---

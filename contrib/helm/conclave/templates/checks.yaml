@@ -82,6 +82,11 @@
 {{- fail "backup.url must name a bucket or folder, such as s3://BUCKET/FOLDER: the chart names the files" }}
 {{- end }}
 
+{{- if and .restore.foreign (not $from) }}
+{{- fail "restore.foreign has no effect without restore.from or backup.url" }}
+{{- end }}
+
+{{- $valueOf := dict "trusted-network" "trustedNetwork" "found-empty" "bootstrap.foundEmpty" "restore-foreign" "restore.foreign" "keep-founding" "restore.keepFounding" }}
 {{- range $flag, $_ := .settings }}
 {{- if eq $flag "quota-backend-bytes" }}
 {{- fail "set quota instead of settings.quota-backend-bytes, so that the memory limit follows it" }}
@@ -91,7 +96,9 @@
 {{- fail "set auth.issuers instead of settings.auth-issuers, so that the members get the issuers' files" }}
 {{- else if eq $flag "restore-strict" }}
 {{- fail "set restore.strict instead of settings.restore-strict, so that a change restarts no member" }}
-{{- else if regexMatch "^(name|data-dir|members|join|force-new-cluster|initial-cluster|peer-tls|(peer-)?(cert|key|trusted-ca)-file|listen-(client|peer|metrics)-urls|.*advertise-.*)$" $flag }}
+{{- else if hasKey $valueOf $flag }}
+{{- fail (printf "set %s instead of settings.%s" (get $valueOf $flag) $flag) }}
+{{- else if regexMatch "^(name|data-dir|members|join|rejoin|has-run-file|force-new-cluster|initial-cluster|peer-tls|(peer-)?(cert|key|trusted-ca)-file|listen-(client|peer|metrics)-urls|.*advertise-.*)$" $flag }}
 {{- fail (printf "settings.%s is not allowed: the chart manages the members' names, addresses, certificates and membership" $flag) }}
 {{- end }}
 {{- end }}
@@ -113,6 +120,22 @@
 {{- fail (printf "%s must not have app.kubernetes.io/%s, by which the chart selects its pods" $path $label) }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- /* A network policy does not count, since not every network enforces it. */}}
+{{- $dangers := list }}
+{{- $trustsClients := has .trustedNetwork (list "clients" "all") }}
+{{- $trustsPeers := has .trustedNetwork (list "peers" "all") }}
+{{- if not (or $trustsClients (include "conclave.protectsClients" $)) }}
+{{- $dangers = append $dangers "without auth.enabled, any pod that reaches the client port can read and delete all data" }}
+{{- $trustsClients = true }}
+{{- end }}
+{{- if not (or $trustsPeers (and .tls.enabled (not .tls.allowPlaintext))) }}
+{{- $dangers = append $dangers (print (ternary "with tls.allowPlaintext" "without tls.enabled" .tls.enabled) ", any pod that reaches the peer port can pose as a member") }}
+{{- $trustsPeers = true }}
+{{- end }}
+{{- with $dangers }}
+{{- fail (printf "%s. If every pod on the network may do so, add --set trustedNetwork=%s" (join ", and " .) (ternary (ternary "all" "clients" $trustsPeers) "peers" $trustsClients)) }}
 {{- end }}
 
 {{- end }}

@@ -1,4 +1,9 @@
-{{- if .Values.networkPolicy.enabled }}
+{{- /*
+A policy can restrict one port only by opening all others, also where another policy has closed them. So the
+default policy is left out while the network is all that protects the client port.
+*/}}
+{{- $peers := and (dig "peers" true .Values.networkPolicy) (include "conclave.protectsClients" .) }}
+{{- if or .Values.networkPolicy.enabled $peers }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -15,6 +20,10 @@ spec:
         - podSelector:
             matchLabels:
               {{- include "conclave.selector" . | nindent 14 }}
+    {{- if not .Values.networkPolicy.enabled }}
+    # Ranges, for the ports of sidecars. A network that ignores endPort still opens 2379 and 2381.
+    - ports: [{port: 1, endPort: 2378}, {port: 2379}, {port: 2381, endPort: 65535}]
+    {{- else }}
     - ports: [{port: 2379}]
       from:
         - podSelector:
@@ -31,5 +40,6 @@ spec:
     - ports: [{port: 2381}]
       from:
         {{- toYaml . | nindent 8 }}
+    {{- end }}
     {{- end }}
 {{- end }}

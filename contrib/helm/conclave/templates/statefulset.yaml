@@ -113,6 +113,9 @@ spec:
             {{- if $restore.largeRevisions }}
             - --large-revisions
             {{- end }}
+            {{- if $restore.keepFounding }}
+            - --keep-founding
+            {{- end }}
           env:
             {{- include "conclave.memberEnv" . | nindent 12 }}
           resources:
@@ -163,6 +166,17 @@ spec:
             {{- end }}
           env:
             {{- include "conclave.memberEnv" . | nindent 12 }}
+            {{- with .Values.trustedNetwork }}
+            # Every pod that can reach these ports has full access.
+            - name: CONCLAVE_TRUSTED_NETWORK
+              value: {{ . }}
+            {{- end }}
+            # Growing again starts pods with the volumes of removed members.
+            - name: CONCLAVE_REJOIN
+              value: "true"
+            # Once this file exists, no empty cluster starts.
+            - name: CONCLAVE_HAS_RUN_FILE
+              value: /etc/conclave/has-run/marker
             {{- if $tls.enabled }}
             - name: CONCLAVE_ENDPOINTS
               value: https://$(POD_NAME).$(DOMAIN):2379
@@ -227,6 +241,9 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /var/lib/conclave
+            - name: has-run
+              mountPath: /etc/conclave/has-run
+              readOnly: true
             {{- if $tls.enabled }}
             # Without subPath, so that renewed certificates reach the running member.
             - name: server-tls
@@ -238,15 +255,17 @@ spec:
             - {{ set . "readOnly" true | toJson }}
             {{- end }}
             {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
-      {{- if or $tls.enabled $volumes }}
       volumes:
+        - name: has-run
+          configMap:
+            name: {{ $name }}-has-run
+            optional: true
         {{- if $tls.enabled }}
         {{- $keys := list "ca.crt" "tls.crt" "tls.key" }}
         {{- include "conclave.tlsVolume" (list "server-tls" (include "conclave.serverSecret" .) $keys) | nindent 8 }}
         {{- include "conclave.tlsVolume" (list "peer-tls" (include "conclave.peerSecret" .) $keys) | nindent 8 }}
         {{- end }}
         {{- with $volumes }}{{ toYaml . | nindent 8 }}{{ end }}
-      {{- end }}
   {{- /* Immutable: a label or any other new field here would make every upgrade fail. */}}
   volumeClaimTemplates:
     - metadata:
