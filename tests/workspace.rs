@@ -82,7 +82,7 @@ const LAYERS: [(&str, &str); 7] = [
     ),
     (
         "postgres/src",
-        "relay > holder > metrics position retries > invalid > outbox > connection row \
+        "relay > holder > metrics position retries > invalid owner > outbox > connection row \
          > hosts url > error schema",
     ),
     ("clients/cli/src", "cli > commands > child > common"),

@@ -18,7 +18,7 @@ mod listeners;
 mod log;
 mod memory_limit;
 pub mod preflight;
-pub(crate) mod protection;
+mod protection;
 mod repair;
 pub mod shutdown;
 mod space;

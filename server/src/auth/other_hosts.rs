@@ -8,15 +8,15 @@
 //! makes one exception, for `conclave auth enable --create-root` from another machine: a caller whose
 //! token has the password that the member's own settings give to root.
 
-use std::{fmt, io, net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use tokio::{net::TcpStream, sync::Mutex, time};
+
+use crate::config::options::RootPassword;
 
 /// Each wrong password delays all later attempts by this much, about as long as bcrypt takes.
 const WRONG_PASSWORD_PAUSE: Duration = Duration::from_millis(100);
-const TOKEN_PREFIX: &str = "root-password:";
 
 /// Marks the requests of a connection that needs the cluster to have users: it comes from another host,
 /// has no certificate, and the network is not trusted.
@@ -36,36 +36,20 @@ impl OtherHost {
     }
 }
 
-/// The password that a member's settings give to root.
-#[derive(Clone, PartialEq, Eq)]
-pub struct RootPassword(pub String);
-
-impl RootPassword {
-    /// The token with which a caller shows that it knows the password.
-    pub fn token(&self) -> String {
-        format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(&self.0))
+/// Whether this is the token of that password.
+pub(crate) async fn knows(password: &RootPassword, token: &str) -> bool {
+    static TURN: Mutex<()> = Mutex::const_new(());
+    if !token.starts_with(RootPassword::TOKEN_PREFIX) {
+        return false;
     }
-
-    pub(crate) async fn is_in(&self, token: &str) -> bool {
-        static TURN: Mutex<()> = Mutex::const_new(());
-        if !token.starts_with(TOKEN_PREFIX) {
-            return false;
-        }
-        let turn = TURN.lock().await;
-        let is_right = verify_slices_are_equal(self.token().as_bytes(), token.as_bytes()).is_ok();
-        if !is_right {
-            // A task of its own, or a caller could hang up instead of waiting.
-            tokio::spawn(async move {
-                time::sleep(WRONG_PASSWORD_PAUSE).await;
-                drop(turn);
-            });
-        }
-        is_right
+    let turn = TURN.lock().await;
+    let is_right = verify_slices_are_equal(password.token().as_bytes(), token.as_bytes()).is_ok();
+    if !is_right {
+        // A task of its own, or a caller could hang up instead of waiting.
+        tokio::spawn(async move {
+            time::sleep(WRONG_PASSWORD_PAUSE).await;
+            drop(turn);
+        });
     }
-}
-
-impl fmt::Debug for RootPassword {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("RootPassword").finish_non_exhaustive()
-    }
+    is_right
 }

@@ -138,8 +138,29 @@ impl Settings {
         Err(OptionsError::Unsafe { what })
     }
 
+    /// Describes what a running member leaves open, for `conclave status` and its log.
+    pub(crate) fn exposures(&self, has_users: bool) -> Vec<String> {
+        let is_plain = |it: &&Address| it.is_reachable() && !it.is_tls();
+        let plain = self.listen_client.iter().find(is_plain);
+        let plain = plain.filter(|_| has_users && !self.access.trusted_network.clients);
+        let passwords = plain.map(|it| format!("passwords reach {it} in plaintext; enable TLS"));
+        let closed = self.open_client_address().filter(|_| !has_users);
+        let closed = closed.map(|it| {
+        format!(
+            "the cluster has no users, so {it} rejects callers from other hosts; run `conclave auth \
+             enable --create-root`, or see CONCLAVE_TRUSTED_NETWORK"
+        )
+    });
+        let shares_ca = has_users && self.admits_clients_as_peers();
+        let shared_ca = shares_ca.then(|| self.shared_ca_danger());
+        [shared_ca, passwords, closed]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
     /// Describes [`Self::admits_clients_as_peers`], with its remedies.
-    pub(crate) fn shared_ca_danger(&self) -> String {
+    fn shared_ca_danger(&self) -> String {
         let peers = TrustedNetwork {
             peers: true,
             ..self.access.trusted_network

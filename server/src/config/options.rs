@@ -14,10 +14,9 @@ use conclave_tls::Protocol;
 pub use conclave_core::limits::VOTERS_MAX;
 
 pub use self::{
-    access::{AccessOptions, ClientCertUser, QueueNames},
+    access::{AccessOptions, ClientCertUser, QueueNames, RootPassword},
     validate::{check_name, parse_member},
 };
-pub use crate::auth::other_hosts::RootPassword;
 pub use crate::config::{
     address::{Address, Url},
     backups::Backups,

@@ -31,6 +31,7 @@ use tonic::{
 use crate::{
     auth::{
         identity::{CertifiedUser, Identity},
+        other_hosts,
         rejections::{Proof, Rejection},
     },
     node::{context::ServiceContext, status::ApiError},
@@ -161,7 +162,7 @@ pub(crate) async fn identify(
         if !auth.is_enabled() {
             let own = context.settings.access.root_password.as_ref();
             return match own.zip(credentials) {
-                Some((own, Credentials::Token(token))) if own.is_in(&token).await => {
+                Some((own, Credentials::Token(token))) if other_hosts::knows(own, &token).await => {
                     Ok(Identity::default())
                 }
                 _ => Err(ApiError::NoUsers),

@@ -71,7 +71,7 @@ pub(crate) async fn warn_of_exposures(context: Arc<ServiceContext>) {
         time::sleep(HEALTH_EVERY).await;
     }
     let has_users = context.handle.status().auth.is_enabled();
-    for exposure in protection::exposures(&context.settings, has_users) {
+    for exposure in context.settings.exposures(has_users) {
         tracing::warn!("{exposure}");
     }
     if let Some(exposure) = protection::excused(&context.settings, has_users) {

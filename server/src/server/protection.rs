@@ -11,7 +11,7 @@
 use crate::{
     config::{
         error::OptionsError,
-        options::{Address, Settings, TrustedNetwork},
+        options::{Settings, TrustedNetwork},
     },
     storage::{self, restore},
 };
@@ -44,25 +44,4 @@ pub(super) fn excused(settings: &Settings, has_users: bool) -> Option<OptionsErr
     strict.access.chosen = TrustedNetwork::default();
     let refusal = strict.check_exposure(Some(has_users)).err();
     refusal.filter(|_| settings.check_exposure(Some(has_users)).is_ok())
-}
-
-/// Describes what a running member leaves open, for `conclave status` and its log.
-pub(crate) fn exposures(settings: &Settings, has_users: bool) -> Vec<String> {
-    let is_plain = |it: &&Address| it.is_reachable() && !it.is_tls();
-    let plain = settings.listen_client.iter().find(is_plain);
-    let plain = plain.filter(|_| has_users && !settings.access.trusted_network.clients);
-    let passwords = plain.map(|it| format!("passwords reach {it} in plaintext; enable TLS"));
-    let closed = settings.open_client_address().filter(|_| !has_users);
-    let closed = closed.map(|it| {
-        format!(
-            "the cluster has no users, so {it} rejects callers from other hosts; run `conclave auth \
-             enable --create-root`, or see CONCLAVE_TRUSTED_NETWORK"
-        )
-    });
-    let shares_ca = has_users && settings.admits_clients_as_peers();
-    let shared_ca = shares_ca.then(|| settings.shared_ca_danger());
-    [shared_ca, passwords, closed]
-        .into_iter()
-        .flatten()
-        .collect()
 }

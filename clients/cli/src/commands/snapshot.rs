@@ -459,15 +459,7 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
         ));
     }
     let mut described = described(&snapshot, &contents, version);
-    if snapshot.founding_id() != 0
-        && !restore::keeps_founding(&snapshot, &options).map_err(failed)?
-    {
-        output::report_line(&format!(
-            "this is a copy, which takes over neither backups nor relays, since the snapshot has other \
-             members ({}); to replace that cluster, restore again with --keep-founding",
-            snapshot.members().join(",")
-        ));
-    }
+    warn_if_copy(&snapshot, &options)?;
     described["cluster_id"] = hex(topology.cluster).into();
     described["member_id"] = hex(topology.own().id.0).into();
     Ok(match format {
@@ -481,6 +473,17 @@ fn restore(args: RestoreArgs, format: Format) -> Result<(), Failure> {
             topology.cluster
         )),
     }?)
+}
+
+fn warn_if_copy(snapshot: &Snapshot, options: &Options) -> Result<(), Failure> {
+    if snapshot.founding_id() != 0 && !restore::keeps_founding(snapshot, options).map_err(failed)? {
+        output::report_line(&format!(
+            "this is a copy, which takes over neither backups nor relays, since the snapshot has other \
+             members ({}); to replace that cluster, restore again with --keep-founding",
+            snapshot.members().join(",")
+        ));
+    }
+    Ok(())
 }
 
 /// The directory itself, or the one in which it will be created. `TMPDIR` may be small or read-only.

@@ -180,7 +180,7 @@ pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
         apply_version: status.apply_version,
         founding_id: status.founding_id,
         grants_wait_ms: status.grants_wait_ms,
-        exposures: crate::server::protection::exposures(settings, status.auth.is_enabled()),
+        exposures: settings.exposures(status.auth.is_enabled()),
         space_notices: context.space_notices(),
         issuers: context
             .logins

@@ -1,11 +1,10 @@
 //! The options for who may reach the server, and what it shows to them.
 
-use std::{str::FromStr, time::Duration};
+use std::{fmt, str::FromStr, time::Duration};
 
-use crate::{
-    auth::other_hosts::RootPassword,
-    config::{exposure::TrustedNetwork, issuers::AuthIssuers},
-};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+
+use crate::config::{exposure::TrustedNetwork, issuers::AuthIssuers};
 
 /// Which pages, hosts and credentials a server accepts, and what it serves besides gRPC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,6 +37,25 @@ pub struct AccessOptions {
     pub client_cert_user: ClientCertUser,
     /// Whether `/metrics`, which is unauthenticated, shows queue names.
     pub metrics_queue_names: QueueNames,
+}
+
+/// The password that a member's settings give to root.
+#[derive(Clone, PartialEq, Eq)]
+pub struct RootPassword(pub String);
+
+impl RootPassword {
+    pub(crate) const TOKEN_PREFIX: &str = "root-password:";
+
+    /// The token with which a caller shows that it knows the password, while there are no users.
+    pub fn token(&self) -> String {
+        format!("{}{}", Self::TOKEN_PREFIX, URL_SAFE_NO_PAD.encode(&self.0))
+    }
+}
+
+impl fmt::Debug for RootPassword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("RootPassword").finish_non_exhaustive()
+    }
 }
 
 /// Which name in a client certificate is the user.
