@@ -178,12 +178,21 @@ impl ClientBuilder {
     /// any TLS option was set.
     ///
     /// # Errors
-    /// [`Error::InvalidEndpoint`] if an endpoint is invalid or none is given, and [`Error::Tls`] if
-    /// a file cannot be used.
+    /// [`Error::InvalidEndpoint`] if an endpoint is invalid, has `http://` beside a CA file, or none is
+    /// given, and [`Error::Tls`] if a file cannot be used.
     ///
     /// # Panics
     /// If called outside a tokio runtime, unless [one was given](ClientBuilder::runtime).
     pub fn connect(self) -> Result<Client, Error> {
+        let is_plain = |it: &&String| it.trim().to_ascii_lowercase().starts_with("http://");
+        if self.authorities.is_some()
+            && let Some(endpoint) = self.endpoints.iter().find(is_plain)
+        {
+            return Err(Error::InvalidEndpoint {
+                endpoint: endpoint.clone(),
+                problem: "a CA is set, but this would get plaintext; write https://",
+            });
+        }
         let prefers_tls = self.authorities.is_some() || self.pair.is_some() || self.trusts_any;
         let addresses = self.endpoints.iter();
         let addresses: Vec<String> = addresses

@@ -44,14 +44,25 @@ pub(crate) struct Origin {
     pub(crate) is_certified: bool,
 }
 
+/// What a listed server says about itself.
+#[derive(Debug)]
+pub(crate) struct Description {
+    pub(crate) presence: Presence,
+    /// Why it objects to the founding of an empty cluster, if it does.
+    pub(crate) objection: Option<String>,
+}
+
 /// Asks what is at an address. A server that names no process is of a release that would grant a
 /// request unchecked, if at all.
-pub(crate) async fn ask(dialler: &Dialler, url: &Url) -> Result<Presence, LinkError> {
+pub(crate) async fn ask(dialler: &Dialler, url: &Url) -> Result<Description, LinkError> {
     let (_, frame) = ask_for_configuration(dialler, url).await?;
-    if frame.standing.as_ref().is_none_or(|it| it.process == 0) {
+    let Some(standing) = frame.standing.as_ref().filter(|it| it.process != 0) else {
         return Err(LinkError::Rejected(releases::rejection_of("that server")));
-    }
-    standing::read(frame)
+    };
+    Ok(Description {
+        objection: Some(standing.objection.clone()).filter(|it| !it.is_empty()),
+        presence: standing::read(frame)?,
+    })
 }
 
 /// Sends a request to the process that has sent `view`. It gets the password only if it needs one,
@@ -212,13 +223,16 @@ impl Peers {
 /// returns the cluster configuration of that member.
 pub(crate) async fn serve_while_waiting(
     connection: Connection,
-    describe: impl FnOnce() -> Presence,
+    describe: impl FnOnce() -> Description,
 ) -> Option<Roster> {
     let mut wire = Wire::new(connection.acceptor.open(connection.stream).await?);
     let first = first_frame(&mut wire).await?;
     if !first.asks_for_roster {
         return first.roster.and_then(Roster::from_schema);
     }
-    wire.send(&standing::write(describe())?).await.ok();
+    let description = describe();
+    let mut frame = standing::write(description.presence)?;
+    frame.standing.as_mut()?.objection = description.objection.unwrap_or_default();
+    wire.send(&frame).await.ok();
     None
 }

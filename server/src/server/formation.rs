@@ -30,13 +30,13 @@ use std::{
 
 use jiff::civil::Date;
 
-pub(super) use self::local_state::with_listed_address;
 pub use self::unlisted::{abandon_founding, check_founding, found_alone, start_unlisted};
 use self::{
     applicant::Applicant,
     local_state::LocalState,
     member::{End, StartParameters},
 };
+pub(super) use self::{local_state::with_listed_address, unlisted::check_founding_once};
 use super::{
     ServerError, runtime,
     shutdown::{Requests, Shutdown},

@@ -11,7 +11,7 @@ use super::{
     protection, startup,
 };
 use crate::{
-    config::options::{Address, Options, Settings},
+    config::options::{Address, ClusterState, Options, Settings},
     storage::{self, StorageError, members, restore},
 };
 
@@ -26,6 +26,10 @@ pub fn check(
     startup::check_files(&settings)?;
     startup::logins(&settings)?;
     let checked = match storage::lock_if_exists(&settings.data_dir) {
+        Ok(_lock) if storage::is_new(&settings.data_dir) && must_found(options, plan) => {
+            let has_others = plan.members.is_empty() && !options.split_cluster()?.1.is_empty();
+            return formation::check_founding_once(&settings, plan, has_others);
+        }
         Ok(_lock) => protection::check_with(&settings, || restore::has_users(&settings)),
         Err(StorageError::InUse { .. }) => {
             protection::check_with(&settings, || has_users(&settings.listen_client))
@@ -33,6 +37,12 @@ pub fn check(
         Err(error) => return Err(error.into()),
     };
     Ok(checked?)
+}
+
+/// Whether an empty directory leads to an empty cluster. A server with others on its list may join them.
+fn must_found(options: &Options, plan: &Plan) -> bool {
+    let has_source = plan.must_join || plan.restore_from.is_some() || plan.members.len() > 1;
+    !has_source && options.initial_cluster_state == ClusterState::New
 }
 
 fn settings(options: &Options, plan: &Plan) -> Result<Settings, ServerError> {

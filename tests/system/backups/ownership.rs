@@ -98,10 +98,13 @@ async fn a_plain_server_that_has_lost_its_disk_begins_only_on_request_and_above_
         ("--has-run-file=has-run", "has run here"),
         ("--has-run-file=has-run --found-empty=2020-01-01", "has run"),
     ] {
-        let ended = server.begin(&directory, flags).ended().await;
-        assert_eq!(ended.code, 64, "{ended:?}");
-        let has = |text| ended.stderr.contains(text);
-        assert!(has(sign) && has("CONCLAVE_FOUND_EMPTY="), "{ended:?}");
+        for check in ["--check", ""] {
+            let ended = server.begin(&directory, &format!("{flags} {check}"));
+            let ended = ended.ended().await;
+            assert_eq!(ended.code, 64, "{ended:?}");
+            let has = |text| ended.stderr.contains(text);
+            assert!(has(sign) && has("CONCLAVE_FOUND_EMPTY="), "{ended:?}");
+        }
     }
 
     let _process = server
@@ -140,6 +143,11 @@ async fn staging_restores_a_backup_of_production_only_on_request_and_leaves_its_
     let copy = staging.status(&directory).await;
     assert_ne!(copy["founding_id"], original["founding_id"]);
     assert!(backups(&directory).is_superset(&saved));
+
+    // The newest file is staging's now, and production passes over it.
+    drop(process);
+    fs::remove_dir_all(directory.path().join("production")).unwrap();
+    logs(&production.begin(&directory, &restores), "30 seconds").await;
 }
 
 #[tokio::test]

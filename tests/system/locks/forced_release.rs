@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::support::{
     cli::{fails, ok, run},
-    client::LONG,
+    client::{LONG, named},
 };
 
 /// Well below the 30 seconds after which the lock is freed anyway.
@@ -56,6 +56,18 @@ async fn a_successor_waits_until_the_former_command_has_exited() {
         });
         timeout(CONFIRMED_WITHIN, is_free).await.expect(line);
     }
+}
+
+#[tokio::test]
+async fn the_name_of_the_holder_cannot_control_the_terminal() {
+    let cluster = Cluster::ready("forced-escapes", 1).await;
+    let options = named("a\x1b[2Jb\nconclave: c");
+    let session = cluster.client().session(options).await.unwrap();
+    let _held = session.lock("db").await.unwrap();
+    let unlocked = run(&cluster, "unlock db --force --reason test").await;
+    assert_eq!(unlocked.stdout.lines().count(), 1, "{unlocked:?}");
+    let printed = unlocked.stdout + &unlocked.stderr;
+    assert!(printed.contains("[2Jb") && !printed.contains('\x1b'));
 }
 
 #[tokio::test]

@@ -90,6 +90,25 @@ fn former_members(cluster: &Cluster, node: usize) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn a_new_founder_founds_nothing_while_another_server_knows_that_a_cluster_has_run() {
+    let mut cluster = servers("formation-sign", 3);
+    let file = cluster.directory().join("has-run");
+    fs::write(&file, "").unwrap();
+    let restores = format!("--restore-from={}/*.db", cluster.directory().display());
+    start(&mut cluster, 0, 3, &restores);
+    start(&mut cluster, 1, 3, &restores);
+    let flags = format!("{restores} --has-run-file={}", file.display());
+    start(&mut cluster, 2, 3, &flags);
+    logs(&cluster, 0, "all listed servers are empty, but on n2, ").await;
+    assert!(TcpStream::connect(("127.0.0.1", cluster.ports(0).0)).is_err());
+
+    cluster.kill(0);
+    let today = jiff::Timestamp::now().strftime("%F");
+    start(&mut cluster, 0, 3, &format!("--found-empty={today}"));
+    ready(cluster.ports(2).0).await;
+}
+
+#[tokio::test]
 async fn one_list_founds_a_cluster_replaces_a_disk_and_never_repeats_a_revision() {
     let mut cluster = servers("formation", 3);
     let probes = free_ports(1)[0];

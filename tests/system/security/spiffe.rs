@@ -4,6 +4,7 @@ use std::{fs, path::Path};
 
 use conclave_client::{Client, Error, Put};
 use conclave_harness::{Cluster, certificates::secure_with};
+use conclave_testkit::eventually;
 use rcgen::{CertificateParams, DnType, Issuer, KeyPair, SanType};
 
 use crate::support::client::{options, reason};
@@ -45,6 +46,24 @@ async fn rejection(client: &Client) -> Error {
         "{error}"
     );
     error
+}
+
+#[tokio::test]
+async fn a_spiffe_certificate_logs_in_by_its_common_name_only_on_request() {
+    const FLAGS: &[&str] = &["--client-cert-auth", "--bcrypt-cost=4"];
+    let (mut cluster, files) = secure_with("spiffe-default", 1, FLAGS).await;
+    cluster.leader().await;
+    let users = certified(&cluster, &files, &[]).users();
+    users.add("root", Some("pw")).await.unwrap();
+    users.grant("root", "root").await.unwrap();
+    users.enable().await.unwrap();
+    let web = certified(&cluster, &files, &[WEB]);
+    let error = rejection(&web).await.to_string();
+    assert!(error.contains("--client-cert-user=spiffe"), "{error}");
+
+    cluster.stop(0).await;
+    cluster.spawn_with(0, &["--client-cert-user=common-name"]);
+    eventually("a login", async || web.users().list().await.ok()).await;
 }
 
 #[tokio::test]

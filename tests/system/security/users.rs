@@ -9,7 +9,30 @@ use conclave_harness::{Cluster, Directory, Process, conclave, reported};
 use conclave_testkit::eventually;
 use rustix::{io::ioctl_fionread, process::Signal};
 
-use crate::support::users::with_users;
+use crate::support::{
+    cli::{fails, ok},
+    users::with_users,
+};
+
+#[tokio::test]
+async fn what_follows_the_colon_of_a_new_user_is_its_password() {
+    let cluster = with_users("users-colon").await;
+    ok(&cluster, "user add carol:hidden --user=root:pw").await;
+    let users = ok(&cluster, "user list --user=root:pw").await;
+    assert!(users.contains("carol") && !users.contains("hidden"));
+    ok(&cluster, "tso --user=carol:hidden").await;
+    let line = "user add spiffe://example.org/shop --user=root:pw";
+    fails(&cluster, line, 64, "--no-password").await;
+}
+
+#[tokio::test]
+async fn a_password_is_not_sent_in_plaintext_by_a_caller_that_names_a_ca() {
+    let directory = Directory::new("users-plaintext");
+    let line = "kv get a --user=root:pw --cacert=ca.pem --endpoints=HTTP://127.0.0.1:1";
+    let ended = directory.run(line).await;
+    assert_eq!(ended.code, 64, "{ended:?}");
+    assert!(ended.stderr.contains("write https://"), "{ended:?}");
+}
 
 #[tokio::test]
 async fn a_login_moves_on_from_a_member_without_a_leader() {

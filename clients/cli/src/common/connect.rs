@@ -40,18 +40,10 @@ pub(crate) fn endpoints(global: &Global) -> Result<Vec<String>, Failure> {
 /// Returns a client builder with the endpoints and TLS settings, but no user credentials.
 pub(crate) fn builder(global: &Global) -> Result<ClientBuilder, Failure> {
     // A command that hangs should lose its locks, and needs no second thread.
-    let endpoints = endpoints(global)?;
-    let is_plain = |it: &&String| it.trim().to_ascii_lowercase().starts_with("http://");
-    let plain = endpoints.iter().find(is_plain).cloned();
-    let mut client = Client::builder(endpoints).runtime(Handle::current());
+    let mut client = Client::builder(endpoints(global)?).runtime(Handle::current());
     let file = |given: &Option<OsString>| given.clone().filter(|file| !file.is_empty());
     let access = &global.access;
     if let Some(authorities) = file(&access.cacert) {
-        if let Some(plain) = plain {
-            let message =
-                format!("--cacert is set, but {plain} would get plaintext; write https://");
-            return Err(Failure::new(USAGE, message));
-        }
         client = client.ca_file(authorities);
     }
     match (file(&access.client_cert), file(&access.client_key)) {

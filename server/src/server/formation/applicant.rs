@@ -105,6 +105,7 @@ impl<'a> Applicant<'a> {
         // A resuming member opens no lobby. A probe that succeeded there would not expect the long
         // silence while the member reads its log.
         if !may_resume {
+            empty::watch(&self.local.settings, self.plan, &lobby);
             lobby.open(&self.local.settings)?;
             while !self.advance(&lobby).await? {
                 time::sleep(ROUND_EVERY).await;
@@ -203,7 +204,10 @@ impl<'a> Applicant<'a> {
                 founding::commit(data_dir)?;
                 return Ok(true);
             }
-            Step::Found => self.founder.stage(&self.local, self.plan, lobby).await,
+            Step::Found => {
+                let founder = &mut self.founder;
+                founder.stage(&self.local, self.plan, lobby, &round).await
+            }
             Step::Take(node, view) => match self.check_room() {
                 Ok(()) => return self.local.assign_to(node, &view).map(|()| true),
                 lacking => lacking,
@@ -273,12 +277,6 @@ impl<'a> Applicant<'a> {
     ) -> Result<(), String> {
         self.check_room()?;
         let grantors = Vec::from_iter(round.members_of(cluster).filter(|it| it.1.has_leader()));
-        // A founder that has not served yet may have missed the signs that this server has.
-        let is_new = grantors.iter().all(|it| it.1.voters_needed > 1);
-        if is_new && !grantors.is_empty() && self.plan.restore_from.is_none() {
-            let checked = empty::object(&self.local.settings, self.plan, true).await;
-            checked.map_err(|objection| format!("a new, empty cluster waits, but {objection}"))?;
-        }
         let is_learner = self.is_learner(cluster, request)?;
         // Chosen at random, so that one unhealthy member cannot block every attempt.
         let Some(chosen) = (random() as usize).checked_rem(grantors.len()) else {

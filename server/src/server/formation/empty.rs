@@ -5,19 +5,26 @@
 //!
 //! So a server looks for signs outside of its data directory that a cluster has run: snapshots in its
 //! backup folder, and the file of `--has-run-file`. Either forbids an empty founding, and nothing else.
-//! `--found-empty` overrides both on the day that it names, so a flag that is forgotten does no harm. The
-//! other listed servers look too, and a new cluster does not serve without a majority of them.
+//! `--found-empty` overrides both on the day that it names, so a flag that is forgotten does no harm.
+//! Every listed server looks, and tells the founder, which may be the only one on a new machine.
 
-use std::io::{self, ErrorKind};
+use std::{
+    io::{self, ErrorKind},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
 
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
-use tokio::task;
 
-use super::Plan;
+use super::{Plan, lobby::Lobby};
 use crate::{
     config::options::Settings,
     storage::snapshot::{Series, Store},
 };
+
+/// How often a waiting server looks again, since a backup folder may be mounted late.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Why no empty cluster is founded.
 #[derive(Debug, thiserror::Error)]
@@ -51,13 +58,20 @@ pub(super) fn is_ordered(plan: &Plan) -> bool {
     plan.found_empty.is_some_and(|it| today.contains(&it))
 }
 
-/// Like [`check`], on another thread.
-pub(super) async fn object(settings: &Settings, plan: &Plan, only_own: bool) -> Result<(), String> {
-    let (settings, plan) = (settings.clone(), plan.clone());
-    let checked = task::spawn_blocking(move || check(&settings, &plan, only_own)).await;
-    checked
-        .map_err(|it| it.to_string())?
-        .map_err(|it| it.to_string())
+/// Keeps the lobby's objection current. The thread is not the runtime's, whose end would wait for a
+/// bucket that does not respond.
+pub(super) fn watch(settings: &Settings, plan: &Plan, lobby: &Arc<Lobby>) {
+    *lobby.objection() = Some("the backups have yet to be listed".to_owned());
+    let (settings, plan, lobby) = (settings.clone(), plan.clone(), Arc::downgrade(lobby));
+    thread::spawn(move || {
+        while lobby.strong_count() > 0 {
+            let objection = check(&settings, &plan, false).err();
+            if let Some(lobby) = lobby.upgrade() {
+                *lobby.objection() = objection.map(|it| it.to_string());
+            }
+            thread::sleep(LOOK_EVERY);
+        }
+    });
 }
 
 /// Blocks while it lists the backups. With `only_own`, those of other members do not count, since they

@@ -13,7 +13,7 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::{Plan, empty, lobby::Lobby, local_state::LocalState};
+use super::{Plan, empty, lobby::Lobby, local_state::LocalState, round::Round};
 use crate::{
     config::options::ClusterState,
     storage::{
@@ -61,12 +61,13 @@ impl Founder {
         local: &LocalState,
         plan: &Plan,
         lobby: &Lobby,
+        round: &Round,
     ) -> Result<(), String> {
         let began = Instant::now();
         if let Some((reason, _)) = self.failure.as_ref().filter(|it| began < it.1) {
             return Err(reason.clone());
         }
-        let staged = attempt(local, plan, lobby).await;
+        let staged = attempt(local, plan, lobby, round).await;
         self.spent += began.elapsed();
         let retry_at = Instant::now() + self.spent.min(PAUSE_MAX);
         self.failure = staged.as_ref().err().map(|it| (it.clone(), retry_at));
@@ -76,12 +77,18 @@ impl Founder {
     }
 }
 
-async fn attempt(local: &LocalState, plan: &Plan, lobby: &Lobby) -> Result<Staged, String> {
+async fn attempt(
+    local: &LocalState,
+    plan: &Plan,
+    lobby: &Lobby,
+    round: &Round,
+) -> Result<Staged, String> {
     let began = Instant::now();
     if let Some(location) = &plan.restore_from {
         lobby.stay(&format!("all listed servers are empty: reading {location}"));
     }
-    let newest = find(local, plan).await?;
+    let objection = lobby.objection().clone().or(round.objection.clone());
+    let newest = find(local, plan, objection).await?;
     let staged = write(local, plan, newest).await?;
     time::sleep_until(lobby.opened_at().unwrap_or(began) + FORMER_PEERS_WITHIN).await;
     if matches!(staged, Staged::Restored(..)) {
@@ -92,10 +99,18 @@ async fn attempt(local: &LocalState, plan: &Plan, lobby: &Lobby) -> Result<Stage
 }
 
 /// What to begin with, or why the settings forbid that.
-async fn find(local: &LocalState, plan: &Plan) -> Result<Newest, String> {
+async fn find(
+    local: &LocalState,
+    plan: &Plan,
+    objection: Option<String>,
+) -> Result<Newest, String> {
     let settings = &local.settings;
     let found = match plan.restore_from.clone() {
-        Some(location) => blocking(move || source::newest(&location)).await,
+        Some(location) => {
+            // With --restore-foreign, the newest is wanted, whoever has saved it.
+            let own = Some(local.list.clone()).filter(|_| !plan.restores_foreign);
+            blocking(move || source::newest(&location, &own.unwrap_or_default())).await
+        }
         None => Ok(Newest::Unmatched(Vec::new())),
     };
     let expects_data = settings.cluster_state == ClusterState::Existing || plan.must_join;
@@ -132,13 +147,12 @@ async fn find(local: &LocalState, plan: &Plan) -> Result<Newest, String> {
                 found.snapshot.members().join(",").escape_debug()
             ))
         }
-        Ok(found @ Newest::Found(_)) => Ok(found),
-        Ok(unmatched) => {
-            let checked = empty::object(settings, plan, false).await;
-            checked
-                .map_err(|objection| format!("all listed servers are empty, but {objection}"))?;
-            Ok(unmatched)
-        }
+        Ok(found) => match (&found, objection) {
+            (Newest::Unmatched(_), Some(objection)) if !empty::is_ordered(plan) => {
+                Err(format!("all listed servers are empty, but {objection}"))
+            }
+            _ => Ok(found),
+        },
     }
 }
 

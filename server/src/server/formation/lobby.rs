@@ -25,7 +25,7 @@ use crate::{
     config::options::Settings,
     metrics::Metrics,
     net::{self, ConnectionReceiver},
-    peers::membership,
+    peers::membership::{self, Description},
     server::{
         ServerError,
         listeners::{Listener, bind_all, client_acceptors, listen_all, peer_acceptors},
@@ -46,6 +46,8 @@ pub(super) struct Lobby {
     /// The directory that the candidate describes, unless it no longer matters.
     data: Option<Arc<DataDirectory>>,
     status: Mutex<WaitStatus>,
+    /// See [`super::empty`].
+    objection: Mutex<Option<String>>,
     has_probes: OnceLock<()>,
     opened_at: OnceLock<Instant>,
 }
@@ -71,6 +73,7 @@ impl Lobby {
             candidate: Mutex::new(candidate),
             data,
             status: Mutex::default(),
+            objection: Mutex::default(),
             has_probes: OnceLock::new(),
             opened_at: OnceLock::new(),
         })
@@ -84,6 +87,12 @@ impl Lobby {
 
     fn status(&self) -> MutexGuard<'_, WaitStatus> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn objection(&self) -> MutexGuard<'_, Option<String>> {
+        self.objection
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn opened_at(&self) -> Option<Instant> {
@@ -134,7 +143,7 @@ impl Lobby {
         while let Some(connection) = connections.next().await {
             let lobby = Arc::clone(&self);
             tokio::spawn(async move {
-                let served = membership::serve_while_waiting(connection, || lobby.presence());
+                let served = membership::serve_while_waiting(connection, || lobby.description());
                 if let Some(roster) = served.await {
                     lobby.candidate().greeted(&roster);
                 }
@@ -142,11 +151,15 @@ impl Lobby {
         }
     }
 
-    fn presence(&self) -> Presence {
-        if self.data.as_ref().is_none_or(|it| it.check().is_ok()) {
+    fn description(&self) -> Description {
+        let presence = if self.data.as_ref().is_none_or(|it| it.check().is_ok()) {
             self.candidate().presence()
         } else {
             Presence::Silent
+        };
+        Description {
+            presence,
+            objection: self.objection().clone(),
         }
     }
 

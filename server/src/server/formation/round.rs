@@ -19,6 +19,8 @@ pub(super) struct Round {
     pub(super) found: Vec<Presence>,
     /// Why each server is silent, if it is.
     pub(super) silences: Vec<Option<Silence>>,
+    /// Why the first server that objects to an empty cluster does so, with its name.
+    pub(super) objection: Option<String>,
 }
 
 /// Why a server counts as silent.
@@ -40,7 +42,14 @@ impl Round {
         let urls = local.list.iter().map(|(_, url)| url);
         let asked = urls.map(|url| time::timeout(within, membership::ask(dialler, url)));
         let responses = join_all(asked).await;
-        let judged = responses.into_iter().map(|response| match response {
+        let mut named = local.list.iter().zip(&responses);
+        let objection = named.find_map(|((name, _), response)| match response {
+            Ok(Ok(description)) => Some(format!("on {name}, {}", description.objection.as_ref()?)),
+            _ => None,
+        });
+        let presences = responses.into_iter();
+        let presences = presences.map(|response| response.map(|it| it.map(|it| it.presence)));
+        let judged = presences.map(|response| match response {
             Ok(Ok(Presence::Member(view))) if !lobby.candidate().trusts(&view) => {
                 (Presence::Silent, Some(Silence::Unrelated(view.cluster)))
             }
@@ -55,7 +64,11 @@ impl Round {
             ),
         });
         let (found, silences) = judged.unzip();
-        Self { found, silences }
+        Self {
+            found,
+            silences,
+            objection,
+        }
     }
 
     /// Whether members respond, but no voter among them reports a leader.

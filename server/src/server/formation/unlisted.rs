@@ -12,7 +12,10 @@ use super::{
     member,
 };
 use crate::{
-    config::{error::OptionsError, options::Options},
+    config::{
+        error::OptionsError,
+        options::{Options, Settings},
+    },
     server::{Server, ServerError, protection, startup},
     storage::{
         self, failed,
@@ -32,15 +35,27 @@ pub fn check_founding(options: &Options, plan: &Plan) -> Result<(), ServerError>
     startup::check_files(&settings)?;
     loop {
         match empty::check(&settings, plan, !others.is_empty()) {
-            Ok(()) => return Ok(protection::check_founding(&settings)?),
             Err(objection @ Objection::Unreadable(_)) => tracing::warn!("waiting: {objection}"),
-            Err(objection) => {
-                let what = format!("the data directory is empty, but {objection}");
-                return Err(OptionsError::Unsafe { what }.into());
-            }
+            checked => return judge(&settings, checked),
         }
         thread::sleep(RETRY_AFTER);
     }
+}
+
+/// Like [`check_founding`], but it fails where that waits.
+pub(in crate::server) fn check_founding_once(
+    settings: &Settings,
+    plan: &Plan,
+    has_others: bool,
+) -> Result<(), ServerError> {
+    judge(settings, empty::check(settings, plan, has_others))
+}
+
+fn judge(settings: &Settings, signs: Result<(), Objection>) -> Result<(), ServerError> {
+    signs.map_err(|objection| OptionsError::Unsafe {
+        what: format!("the data directory is empty, but {objection}"),
+    })?;
+    Ok(protection::check_founding(settings)?)
 }
 
 /// Discards a founding that a crash has interrupted, so that the directory counts as empty again.

@@ -36,6 +36,14 @@ impl Header {
     pub(super) fn is_foreign_to(&self, founding_id: u64) -> bool {
         self.founding_id != 0 && self.founding_id != founding_id
     }
+
+    pub(super) fn shares_a_member<'a>(
+        &self,
+        members: impl IntoIterator<Item = (&'a str, &'a Url)>,
+    ) -> bool {
+        let mut entries = members.into_iter().map(|(name, url)| entry(name, url));
+        entries.any(|it| self.members.contains(&it))
+    }
 }
 
 impl Snapshot {
@@ -54,8 +62,7 @@ impl Snapshot {
         &self,
         members: impl IntoIterator<Item = (&'a str, &'a Url)>,
     ) -> bool {
-        let mut entries = members.into_iter().map(|(name, url)| entry(name, url));
-        entries.any(|it| self.members().contains(&it))
+        self.header.shares_a_member(members)
     }
 }
 

@@ -5,7 +5,8 @@ use std::{io, path::Path, sync::Arc, time::SystemTime};
 
 use conclave_s3::Entry;
 
-use super::{Snapshot, Store, series, store::url};
+use super::{Snapshot, Store, header::Header, series, store::url};
+use crate::config::options::Url;
 
 /// A snapshot whose hash was computed, but [may not match](Snapshot::is_verified).
 #[derive(Debug)]
@@ -52,8 +53,9 @@ pub(crate) fn check(location: &str) -> Result<(), String> {
 }
 
 /// Opens the named file, or the newest match, blocking. Returns [`Newest::Unmatched`] only if the
-/// directory or bucket was listed. It never falls back to an older file.
-pub(crate) fn newest(location: &str) -> io::Result<Newest> {
+/// directory or bucket was listed. It falls back to an older file only past those of other clusters, and
+/// only to one that shares a member with `own`.
+pub(crate) fn newest(location: &str, own: &[(String, Url)]) -> io::Result<Newest> {
     check(location).map_err(io::Error::other)?;
     let store = Store::of(location.as_ref())?;
     let (directory, pattern) = split(location);
@@ -64,14 +66,35 @@ pub(crate) fn newest(location: &str) -> io::Result<Newest> {
     let is_wanted = |file: &str| is_match(file) || file.ends_with(series::COMPLETE);
     let files = store.list(directory.as_ref(), &is_wanted)?;
     let (matching, others): (Vec<_>, Vec<_>) = files.into_iter().partition(|it| is_match(&it.name));
-    let Some(file) = choose(pattern, matching)? else {
+    let Some(file) = choose(pattern, &matching)? else {
         let names = others.into_iter().map(|it| it.name);
         return Ok(Newest::Unmatched(names.collect()));
     };
+    let file = newest_own(&store, location, matching, own).unwrap_or(file);
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{file}: {error}"));
     open(&store, format!("{directory}{file}"))
         .map(Newest::Found)
         .map_err(named)
+}
+
+/// The newest file that shares a member with `own`, if all newer ones are known to be of other clusters.
+fn newest_own(
+    store: &Store,
+    location: &str,
+    mut files: Vec<Entry>,
+    own: &[(String, Url)],
+) -> Option<String> {
+    let (directory, pattern) = split(location);
+    while !own.is_empty() {
+        let file = choose(pattern, &files).ok()??;
+        let opened = store.open(format!("{directory}{file}").as_ref()).ok()?;
+        let header = Header::of(&*opened).ok().filter(|it| it.founding_id != 0)?;
+        if header.shares_a_member(own.iter().map(|(name, url)| (name.as_str(), url))) {
+            return Some(file);
+        }
+        files.retain(|it| it.name != file);
+    }
+    None
 }
 
 fn open(store: &Store, name: String) -> io::Result<Found> {
@@ -86,7 +109,7 @@ fn open(store: &Store, name: String) -> io::Result<Found> {
 
 /// `prod-*.db` means the series `prod`, not `prod-eu`. If only the latter exists, both restoring it
 /// and founding an empty cluster could be wrong.
-fn choose(pattern: &str, matching: Vec<Entry>) -> io::Result<Option<String>> {
+fn choose(pattern: &str, matching: &[Entry]) -> io::Result<Option<String>> {
     let is_meant = |file: &&Entry| {
         let both = pattern.strip_suffix("-*.db").zip(series::parse(&file.name));
         both.is_none_or(|(meant, (name, _))| matches(meant, name))
@@ -170,7 +193,7 @@ mod tests {
         for old in ["a-29990101T000000Z.db", "z-monday.db"] {
             create(old).set_modified(UNIX_EPOCH).unwrap();
         }
-        let find = |pattern: &str| newest(scratch.join(pattern).to_str().unwrap());
+        let find = |pattern: &str| newest(scratch.join(pattern).to_str().unwrap(), &[]);
         // The files are empty, so the error names the one that was chosen.
         for (pattern, expected) in [
             ("a-*.db", "a-20200102T000000Z.db: "),

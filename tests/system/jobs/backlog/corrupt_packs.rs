@@ -4,13 +4,16 @@ use std::{fs, ops::Range};
 
 use conclave_client::JobStatus;
 use conclave_harness::Cluster;
-use conclave_proto::v1::TakeJobsRequest;
+use conclave_proto::{
+    etcd::etcdserverpb::{DefragmentRequest, maintenance_client::MaintenanceClient},
+    v1::TakeJobsRequest,
+};
 use conclave_testkit::{eventually, ready};
 use serde_json::Value;
 
 use super::{
-    BODY_BYTES, FLAGS, QUOTA, TTL, body, check_data, checkpoint, disk_status, drain, pack_bytes,
-    packed, packs, put, queue, stub,
+    BODY_BYTES, FLAGS, QUOTA, TTL, body, channel, check_data, checkpoint, disk_status, drain,
+    pack_bytes, packed, packs, put, queue, stub,
 };
 use crate::support::{queues::ok, snapshots::save};
 
@@ -172,6 +175,9 @@ async fn a_body_that_no_member_has_fails_its_job_and_blocks_no_other() {
     assert_eq!(dead.job.unwrap().body, "");
     assert_eq!(disk_status(&cluster, 0).await["missing_bodies"], 1);
     assert_eq!(cluster.metric(0, "conclave_job_bodies_missing").await, 1);
+    let mut maintenance = MaintenanceClient::new(channel(&cluster, 0));
+    let defragmented = maintenance.defragment(DefragmentRequest {}).await;
+    assert!(defragmented.unwrap_err().message().contains("was erased"));
 
     // As from a backup of the files.
     assert_eq!(cluster.stop(0).await, 0);
