@@ -1,6 +1,8 @@
 package conclave
 
 import (
+	"crypto/tls"
+	"errors"
 	"strings"
 	"testing"
 )
@@ -16,6 +18,15 @@ func TestEndpointsHaveADefaultPort(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("%q: got %q, want %q", endpoint, got, want)
+		}
+	}
+}
+
+func TestTLSExcludesPlaintextEndpoints(t *testing.T) {
+	for _, endpoint := range []string{"http://b:1", " http://b ", "HTTP://b:1", "HTTP://b"} {
+		config := Config{Endpoints: []string{"a", endpoint}, TLS: &tls.Config{}}
+		if err := config.parseEndpoints(); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), endpoint) {
+			t.Errorf("%q: got the error %v", endpoint, err)
 		}
 	}
 }

@@ -156,6 +156,18 @@ def test_endpoints_have_a_default_port() -> None:
     assert urls == ["http://[::1]:2379", "https://node:2379", "http://[::1]:1"]
 
 
+def test_a_ca_excludes_plaintext_endpoints(monkeypatch: pytest.MonkeyPatch) -> None:
+    refusal = "cacert is set, but http://b:1 would get plaintext; write https://"
+    with pytest.raises(conclave.InvalidArgument, match=refusal):
+        resolve("a, http://b:1 ", {"cacert": "ca.pem"})
+    monkeypatch.setenv("CONCLAVE_CACERT", "ca.pem")
+    with pytest.raises(conclave.InvalidArgument, match=refusal):
+        resolve("http://b:1", {})
+    with pytest.raises(conclave.InvalidArgument, match="HTTP://b:1"):
+        resolve("HTTP://b:1", {})
+    assert resolve("http://b:1", {"cacert": ""}).urls == ["http://b:1"]
+
+
 def test_bad_input_is_rejected(client: Client, name: str) -> None:
     for call in (
         lambda: conclave.connect("no-port:"),

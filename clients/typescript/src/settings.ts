@@ -83,6 +83,8 @@ export function resolve(options: ConnectOptions): Settings {
   for (const it of list) requireString("an endpoint", it);
   if (list.length === 0) throw invalid("at least one endpoint is needed");
   const urls = list.map((it) => toUrl(it.trim(), cacert || cert ? "https" : "http"));
+  const plain = urls.find((it) => it.startsWith("http:"));
+  if (cacert && plain) throw invalid(`cacert is set, but ${plain} would get plaintext; write https://`);
   const [user] = login.split(":");
   const times = { ttlMs: Math.ceil(ttlMs), timeoutMs: Math.ceil(timeoutMs) };
   return {

@@ -114,6 +114,13 @@ test("wrong and misplaced arguments are rejected before anything is sent", async
   assert.equal(await queue.settings(), undefined);
 });
 
+test("a CA excludes plaintext endpoints", () => {
+  const message = /cacert is set, but http:\/\/b:1 would get plaintext; write https:\/\//;
+  for (const endpoints of ["http://b:1", "a, HTTP://b:1 "]) {
+    assert.throws(() => connect({ endpoints, cacert: "ca.pem" }), { ...invalid, message });
+  }
+});
+
 test("loosely typed arguments work if their meaning is clear", async (t) => {
   const client = cluster.connect(t, { cacert: wrong(false), token: wrong(false) });
   const id = wrong({ toJSON: () => "loose" });

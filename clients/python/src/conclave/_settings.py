@@ -90,6 +90,8 @@ def resolve(endpoints: Endpoints, options: Options) -> Settings:
     cacert = options.get("cacert", _variable("CACERT"))
     cert, key = options.get("cert", _variable("CERT")), options.get("key", _variable("KEY"))
     urls = [_url(it, "https" if cacert or cert else "http") for it in _split(endpoints)]
+    if cacert and (plain := [url for url in urls if url.startswith("http:")]):
+        raise invalid(f"cacert is set, but {plain[0]} would get plaintext; write https://")
     is_secure = any(url.startswith("https:") for url in urls)
     return Settings(
         urls=urls,

@@ -133,6 +133,13 @@ public final class Settings {
       throw new IllegalArgumentException("at least one endpoint is needed");
     }
     String scheme = authority == null && certificate == null ? "http" : "https";
-    return endpoints.stream().map(it -> new Server(it, scheme)).toList();
+    List<Server> servers = endpoints.stream().map(it -> new Server(it, scheme)).toList();
+    for (Server it : servers) {
+      if (authority != null && !it.isSecure) {
+        throw new IllegalArgumentException(
+            "a CA certificate is set, but " + it + " would get plaintext; write https://");
+      }
+    }
+    return servers;
   }
 }

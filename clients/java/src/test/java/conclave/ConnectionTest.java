@@ -50,6 +50,16 @@ class ConnectionTest {
   }
 
   @Test
+  void aCaExcludesPlaintextEndpoints() {
+    var settings = new Settings(Map.of("CONCLAVE_CACERT", "ca.pem")).endpoints("a, http://b:1 ");
+    assertEquals(
+        "a CA certificate is set, but http://b:1 would get plaintext; write https://",
+        assertThrows(IllegalArgumentException.class, settings::connect).getMessage());
+    assertThrows(IllegalArgumentException.class, settings.endpoints("HTTP://b:1")::servers);
+    assertEquals("[https://a:2379]", settings.endpoints("a").servers().toString());
+  }
+
+  @Test
   void aSilentServerIsNamedAndLeft(TestCluster cluster) throws Exception {
     try (var silent = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"))) {
       String address = "127.0.0.1:" + silent.getLocalPort();

@@ -42,7 +42,7 @@ class EndpointsTest {
     assertExplained(plain, endpoint(plain, "http", 1), NO_API);
     assertExplained(plain, endpoint(plain, "https", 0), NO_TLS);
     try (var secure = TestCluster.start("--nodes=1", "--tls")) {
-      assertExplained(secure, endpoint(secure, "http", 0), USE_TLS);
+      assertExplained(plain, endpoint(secure, "http", 0), USE_TLS);
       assertExplained(secure, endpoint(secure, "https", 1), "a peer port");
     }
   }
