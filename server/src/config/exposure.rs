@@ -116,7 +116,7 @@ impl Settings {
         let clients = clients.map(|address| {
             format!(
                 "any host that reaches {address} could read and delete all data, since the cluster has \
-                 no users (a new one gets them with CONCLAVE_CREATE_ROOT)"
+                 no users (see `conclave auth enable`, or CONCLAVE_CREATE_ROOT for a new one)"
             )
         });
         let peers = peers.map(|address| {
@@ -145,18 +145,22 @@ impl Settings {
         let plain = plain.filter(|_| has_users && !self.access.trusted_network.clients);
         let passwords = plain.map(|it| format!("passwords reach {it} in plaintext; enable TLS"));
         let closed = self.open_client_address().filter(|_| !has_users);
+        let remedy = "run `conclave auth enable --create-root`, or see CONCLAVE_TRUSTED_NETWORK";
         let closed = closed.map(|it| {
-        format!(
-            "the cluster has no users, so {it} rejects callers from other hosts; run `conclave auth \
-             enable --create-root`, or see CONCLAVE_TRUSTED_NETWORK"
-        )
-    });
+            format!("the cluster has no users, so {it} rejects callers from other hosts; {remedy}")
+        });
         let shares_ca = has_users && self.admits_clients_as_peers();
         let shared_ca = shares_ca.then(|| self.shared_ca_danger());
-        [shared_ca, passwords, closed]
-            .into_iter()
-            .flatten()
-            .collect()
+        let all = [shared_ca, passwords, closed, self.excused(has_users)];
+        all.into_iter().flatten().collect()
+    }
+
+    /// What would be refused if the start were not in etcd's style.
+    fn excused(&self, has_users: bool) -> Option<String> {
+        self.check_exposure(Some(has_users)).ok()?;
+        let mut strict = self.clone();
+        strict.access.chosen = TrustedNetwork::default();
+        Some(strict.check_exposure(Some(has_users)).err()?.to_string())
     }
 
     /// Describes [`Self::admits_clients_as_peers`], with its remedies.

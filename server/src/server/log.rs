@@ -5,7 +5,7 @@ use crate::{
     config::options::{Member, Settings},
     net::acceptor::peer_check::Kind,
     node::context::ServiceContext,
-    server::{HEALTH_EVERY, listeners::Addresses, protection},
+    server::{HEALTH_EVERY, listeners::Addresses},
 };
 use conclave_core::replica::{Role, Status};
 use conclave_tls::issue::SERVER_NAME;
@@ -72,9 +72,6 @@ pub(crate) async fn warn_of_exposures(context: Arc<ServiceContext>) {
     }
     let has_users = context.handle.status().auth.is_enabled();
     for exposure in context.settings.exposures(has_users) {
-        tracing::warn!("{exposure}");
-    }
-    if let Some(exposure) = protection::excused(&context.settings, has_users) {
         tracing::warn!("{exposure}");
     }
 }

@@ -9,10 +9,7 @@
 //! not, or a power cut after `auth disable` would keep all members down.
 
 use crate::{
-    config::{
-        error::OptionsError,
-        options::{Settings, TrustedNetwork},
-    },
+    config::{error::OptionsError, options::Settings},
     storage::{self, restore},
 };
 
@@ -36,12 +33,4 @@ pub(super) fn check_with(
 /// Checks the founding of an empty cluster.
 pub(super) fn check_founding(settings: &Settings) -> Result<(), OptionsError> {
     settings.check_exposure(Some(settings.access.creates_root))
-}
-
-/// What would be refused if the start were not in etcd's style.
-pub(super) fn excused(settings: &Settings, has_users: bool) -> Option<OptionsError> {
-    let mut strict = settings.clone();
-    strict.access.chosen = TrustedNetwork::default();
-    let refusal = strict.check_exposure(Some(has_users)).err();
-    refusal.filter(|_| settings.check_exposure(Some(has_users)).is_ok())
 }

@@ -28,7 +28,8 @@ use tempfile::TempDir;
 use crate::config::options::Options;
 pub use crate::storage::payloads::BodyCheck;
 use crate::storage::{
-    self, CHECKPOINTS, StorageError, members, payloads, restore, snapshot::Export,
+    self, CHECKPOINTS, StorageError, members, payloads, restore,
+    snapshot::{Export, Saver},
 };
 
 /// The contents of a data directory.
@@ -196,10 +197,10 @@ fn has_other_voters(log: &log::Recovered) -> bool {
 
 /// Writes a snapshot of a stopped member, marked as possibly stale. It includes the whole log,
 /// committed or not. Like [`inspect`], this leaves the directory unchanged and needs space for a
-/// checkpoint in `TMPDIR`. `approve` first gets the state's founding ID and revision.
+/// checkpoint in `TMPDIR`. It writes nothing if `approve` fails.
 pub fn write_snapshot(
     data_dir: &Path,
-    approve: impl FnOnce(u64, u64) -> io::Result<()>,
+    approve: impl FnOnce(Saver) -> io::Result<()>,
     to: &mut dyn Write,
 ) -> Result<(), restore::RestoreError> {
     let path = data_dir.to_owned();
@@ -226,7 +227,11 @@ pub fn write_snapshot(
     let mut topology = recorded.map_or_else(|| Options::default().founders(), Ok)?;
     topology.cluster = log.identity.cluster;
     let export = || {
-        approve(state.system().founding_id(), state.keyspace().revision())?;
+        approve(Saver {
+            cluster: topology.cluster,
+            founding_id: state.system().founding_id(),
+            revision: state.keyspace().revision(),
+        })?;
         let export = Export::prepare(restore::parts(&mut state), &topology, true)?;
         let hash = export.write(0, |some| Ok(store.read(some)), |pages| to.write_all(&pages))?;
         to.write_all(&hash)

@@ -47,7 +47,7 @@ use conclave_proto::internal::checkpoint_record::Record;
 pub(crate) use self::export::Export;
 pub use self::{
     draft::{Draft, Saved},
-    ownership::check_replaceable,
+    ownership::{Saver, check_replaceable},
     pipe::{Piped, link_target},
     read_back::Published,
     series::Series,

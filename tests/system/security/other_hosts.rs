@@ -1,11 +1,12 @@
 //! Tests what another machine gets from a server whose operator has not trusted the network.
 
-use std::cell::RefCell;
+use std::{cell::RefCell, fs};
 
-use conclave_harness::{Directory, binary};
+use conclave_harness::{Directory, Process, binary, conclave};
 use conclave_testkit::{
-    eventually,
+    eventually, free_ports,
     machines::{Network, Server},
+    ready,
 };
 
 const ROOT: &str = "--user=root --password=secret";
@@ -18,6 +19,53 @@ async fn refusal(server: &mut Server) -> String {
         (!server.is_running()).then(|| server.log())
     };
     eventually("the exit", ended).await
+}
+
+#[tokio::test]
+async fn the_variables_of_bitnami_keep_their_meaning() {
+    let directory = Directory::new("bitnami");
+    let ports = free_ports(2);
+    let serve = |data_dir: &str, variable: &str, value: &str| {
+        let mut command = conclave();
+        command
+            .args(["serve", "--bcrypt-cost=4"])
+            .current_dir(directory.path())
+            .env("ETCD_DATA_DIR", data_dir)
+            .env(
+                "ETCD_LISTEN_CLIENT_URLS",
+                format!("http://0.0.0.0:{}", ports[0]),
+            )
+            .env(
+                "ETCD_LISTEN_PEER_URLS",
+                format!("http://localhost:{}", ports[1]),
+            )
+            .env(variable, value);
+        Process::start(directory.path(), &mut command)
+    };
+    let run = async |line: &str| {
+        let line = format!("{line} --endpoints=127.0.0.1:{}", ports[0]);
+        directory.run(&line).await
+    };
+
+    let refused = serve("open", "ALLOW_NONE_AUTHENTICATION", "no")
+        .ended()
+        .await;
+    assert!(refused.code == 64 && refused.stderr.contains("has no users"));
+    let open = serve("open", "ETCD_VERSION", "3");
+    ready(ports[0]).await;
+    assert!(run("status").await.stderr.contains("any host that reaches"));
+    drop(open);
+
+    fs::write(directory.path().join("password"), "secret\n").unwrap();
+    for (variable, value) in [
+        ("ETCD_ROOT_PASSWORD", "secret"),
+        ("ETCD_ROOT_PASSWORD_FILE", "password"),
+    ] {
+        let _server = serve(variable, variable, value);
+        ready(ports[0]).await;
+        assert_ne!(run("kv put k v").await.code, 0, "{variable}");
+        assert_eq!(run(&format!("kv put k v {ROOT}")).await.code, 0);
+    }
 }
 
 #[tokio::test]

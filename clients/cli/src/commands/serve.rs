@@ -71,6 +71,8 @@ ETCD_DATA_DIR); empty variables count as unset. Other etcd flags are ignored wit
 if they only tune, and rejected if they affect safety. A misspelled setting is rejected.
 
 A port that other hosts can reach needs users or certificates, or else --trusted-network.
+Without --members, a listen URL, --initial-cluster or discovery selects etcd's rules instead:
+the ports are open until you set up users and TLS, and unknown ETCD_ settings only warn.
 
 Example, one of three members on a network that only trusted hosts reach. The same command
 founds the cluster, restarts the member, and replaces it after it has lost its disk:
@@ -253,6 +255,9 @@ pub(crate) struct ServeArgs {
     /// Set by [`settings`] if the start is in etcd's style.
     #[arg(long, hide = true)]
     pub(crate) etcd_style: bool,
+    /// The client port needs protection even then; for `ALLOW_NONE_AUTHENTICATION=no`.
+    #[arg(long, hide = true)]
+    pub(crate) protect_clients: bool,
     /// Replaces the default of --listen-client-urls; for the image, whose address no operator has chosen.
     #[arg(long, hide = true, value_delimiter = ',')]
     pub(crate) default_listen_client_urls: Vec<String>,
@@ -359,7 +364,7 @@ fn start(
         }
     }
     allocator::purge_in_background();
-    let started = formation::start_unlisted(&options);
+    let started = formation::start_unlisted(&options, founds);
     // Once the member ID is stored in the data directory, the next start reuses it.
     if let Some(id) = added.filter(|_| started.is_err() && storage::is_new(&options.data_dir())) {
         runtime::run(first_start::leave(id, &cluster))?;
@@ -369,15 +374,16 @@ fn start(
 }
 
 fn options(args: ServeArgs, plan: &Plan) -> Options {
-    // In etcd's style, an address that the operator has written out is a choice.
+    let creates_root = args.formation.creates_root();
+    // In etcd's style, an address that the operator has written out is a choice, unless they ask for users.
+    let is_written =
+        !args.listen_client_urls.is_empty() || args.default_listen_client_urls.is_empty();
     let chosen = TrustedNetwork {
-        clients: args.etcd_style
-            && (!args.listen_client_urls.is_empty() || args.default_listen_client_urls.is_empty()),
+        clients: args.etcd_style && is_written && !creates_root && !args.protect_clients,
         peers: args.etcd_style,
     };
     let root = plan.login.as_ref().filter(|(user, _)| user == "root");
     let root_password = root.map(|(_, password)| RootPassword(password.clone()));
-    let creates_root = args.formation.create_root;
     let mut options = Options::from(args);
     let access = &mut options.access;
     access.chosen = chosen;

@@ -23,7 +23,7 @@ use conclave_server::{
     storage::{
         self, inspect,
         restore::{self, RestoreError},
-        snapshot::{Contents, Origin, Series, Snapshot, Store, check_replaceable},
+        snapshot::{Contents, Origin, Saver, Series, Snapshot, Store, check_replaceable},
     },
 };
 use jiff::Timestamp;
@@ -245,9 +245,9 @@ async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
     let name = named_or(&args.file, "stdout");
     let (mut target, is_stdout) = Target::open(&args.file).await.map_err(about(&name))?;
     let checks = !args.force && matches!(target, Target::File(_));
-    let approve = |founding_id, revision| {
+    let approve = |saver| {
         let path = Some(&args.file).filter(|_| checks);
-        path.map_or(Ok(()), |it| check_replaceable(it, founding_id, revision))
+        path.map_or(Ok(()), |it| check_replaceable(it, saver))
     };
     if let Some(data_dir) = &args.data_dir {
         let _progress = Progress::show(|| "reading the data directory".to_owned());
@@ -257,8 +257,13 @@ async fn save(args: &SaveArgs, global: &Global) -> Result<(), Failure> {
         // A partitioned member would accept the call and then fail.
         client.find_leader().await;
         if checks && let Some(status) = newest_status(&client).await {
-            let revision = status.header.unwrap_or_default().revision;
-            approve(status.founding_id, revision).map_err(about(&name))?;
+            let header = status.header.unwrap_or_default();
+            let saver = Saver {
+                cluster: header.cluster_id,
+                founding_id: status.founding_id,
+                revision: header.revision,
+            };
+            approve(saver).map_err(about(&name))?;
         }
         target = download(args, &client, target, &name).await?;
     }

@@ -85,12 +85,15 @@ pub fn found_alone(options: &Options, plan: &Plan) -> Result<(), ServerError> {
     Ok(())
 }
 
-/// Starts a server, which finishes what [`found_alone`] has begun before it serves.
-pub fn start_unlisted(options: &Options) -> Result<Server, ServerError> {
+/// Starts a server, which finishes what [`found_alone`] has begun before it serves. If it `founds` a
+/// cluster in etcd's style, it first creates root if it is told to.
+pub fn start_unlisted(options: &Options, founds: bool) -> Result<Server, ServerError> {
     let data_dir = options.data_dir();
     let recorded = members::load(&data_dir).ok().flatten();
-    match recorded.map_or(0, |it| founding::voters_needed(&data_dir, it.cluster)) {
-        0 => Server::start(options),
-        _ => Server::start_listed(options, Vec::new(), 1, member::prepare),
+    let has_begun = recorded.is_some_and(|it| founding::voters_needed(&data_dir, it.cluster) > 0);
+    if has_begun || founds && options.access.creates_root {
+        Server::start_listed(options, Vec::new(), 1, member::prepare)
+    } else {
+        Server::start(options)
     }
 }

@@ -6,7 +6,8 @@
 //! address with the snapshot, or if the operator says so.
 //!
 //! The rule: no snapshot of another founding is deleted, replaced or automatically restored, unless the
-//! operator says so. Those of etcd, and those before apply version 11, have no ID, and belong to anybody.
+//! operator says so. Those of etcd, and those before apply version 11, have no ID, so any cluster
+//! may restore or prune them.
 
 use std::{
     io::{self, ErrorKind},
@@ -66,14 +67,31 @@ impl Snapshot {
     }
 }
 
-/// Fails if `path` has a snapshot with data that a new one of this cluster, at this revision, would lack.
-pub fn check_replaceable(path: &Path, founding_id: u64, revision: Revision) -> io::Result<()> {
+/// The cluster that is about to save a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub struct Saver {
+    /// Its cluster ID.
+    pub cluster: u64,
+    /// Its founding ID, or 0.
+    pub founding_id: u64,
+    /// Its newest revision.
+    pub revision: Revision,
+}
+
+/// Fails if `path` has a snapshot with data that a new one of this cluster would lack.
+pub fn check_replaceable(path: &Path, saver: Saver) -> io::Result<()> {
+    let revision = saver.revision;
+    // Without a founding ID the cluster ID decides, as it does for the last file of a series.
+    let is_foreign = |header: &Header| match header.founding_id {
+        0 => header.cluster.is_some_and(|it| it != saver.cluster),
+        founding_id => founding_id != saver.founding_id,
+    };
     let read = || {
         let file = Store::of(path)?.open(path)?;
         io::Result::Ok((Header::of(&*file)?, header::revision(&*file)?))
     };
     let problem = match read() {
-        Ok((header, _)) if header.is_foreign_to(founding_id) => {
+        Ok((header, _)) if is_foreign(&header) => {
             "it is the backup of another cluster, or of one whose data is lost".to_owned()
         }
         Ok((_, saved)) if saved > revision => {

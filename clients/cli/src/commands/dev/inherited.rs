@@ -12,7 +12,7 @@ use std::ffi::OsStr;
 use crate::commands::serve::settings;
 
 /// The beginnings of the names of those settings.
-const DROPPED: [&str; 17] = [
+const DROPPED: [&str; 18] = [
     "config-file",
     "create-root",
     "data-dir",
@@ -27,6 +27,7 @@ const DROPPED: [&str; 17] = [
     "name",
     "rejoin",
     "restore-",
+    "root-password",
     "snapshot-dir",
     "snapshot-interval",
     "snapshot-keep",

@@ -1,6 +1,6 @@
 //! How `conclave serve` founds a cluster, and with `--members` how it joins one by itself.
 
-use std::path::PathBuf;
+use std::{fs, path::PathBuf};
 
 use clap::{ArgAction, Args};
 use conclave_server::{
@@ -47,7 +47,13 @@ pub(crate) struct MembersArgs {
     found_empty: Option<Date>,
     /// Found the cluster with authentication enabled. Needs CONCLAVE_USER=root and CONCLAVE_PASSWORD.
     #[arg(long)]
-    pub(super) create_root: bool,
+    create_root: bool,
+    /// Like --create-root with this password; for `ETCD_ROOT_PASSWORD` of Bitnami's image.
+    #[arg(long, hide = true)]
+    root_password: Option<String>,
+    /// Likewise, for `ETCD_ROOT_PASSWORD_FILE`.
+    #[arg(long, hide = true)]
+    root_password_file: Option<PathBuf>,
     /// Found an empty cluster at revision 1, for clients that keep revisions in 32 bits. Its tokens
     /// then repeat those of any earlier cluster.
     #[arg(long)]
@@ -62,6 +68,27 @@ pub(crate) struct MembersArgs {
     /// With --force-new-cluster: grant at once, since no client of the old cluster holds anything.
     #[arg(long)]
     pub(super) former_holders_stopped: bool,
+}
+
+impl MembersArgs {
+    pub(super) fn creates_root(&self) -> bool {
+        self.create_root || self.root_password.is_some() || self.root_password_file.is_some()
+    }
+
+    /// The user and password with which the server founds or joins a cluster.
+    fn login(&self, global: &Global) -> Result<Option<(String, String)>, Failure> {
+        let root = |password: &str| Some(("root".to_owned(), password.to_owned()));
+        Ok(match (&self.root_password_file, &self.root_password) {
+            (Some(file), _) => {
+                let unread = |error| Failure::new(USAGE, format!("{}: {error}", file.display()));
+                let text = fs::read_to_string(file).map_err(unread)?;
+                root(text.trim_end_matches(['\r', '\n']))
+            }
+            (None, Some(password)) => root(password),
+            (None, None) => login(&global.access)
+                .and_then(|(user, password)| Some((user.to_owned(), password?))),
+        })
+    }
 }
 
 /// Runs a server with `--members` until it is stopped.
@@ -88,20 +115,15 @@ pub(super) fn plan(args: &ServeArgs, global: &Global) -> Result<Plan, Failure> {
         found_empty: given.found_empty,
         rejoins: given.rejoin,
         keeps_revisions: given.keep_revisions,
-        login: login(&global.access)
-            .and_then(|(user, password)| Some((user.to_owned(), password?))),
+        login: args.formation.login(global)?,
         must_join: !args.join.is_empty(),
     };
     let is_root =
         |(user, password): &(String, String)| user == "root" && (1..=72).contains(&password.len());
-    let problem = if !given.create_root {
-        return Ok(plan);
-    } else if args.etcd_style {
-        "--create-root needs --members, or else no listen URL, --initial-cluster or discovery"
-    } else if !plan.login.as_ref().is_some_and(is_root) {
-        "--create-root needs CONCLAVE_USER=root, and a CONCLAVE_PASSWORD of 1 to 72 bytes"
-    } else {
-        return Ok(plan);
-    };
-    Err(Failure::new(USAGE, problem))
+    if args.formation.creates_root() && !plan.login.as_ref().is_some_and(is_root) {
+        let problem = "--create-root needs CONCLAVE_USER=root and CONCLAVE_PASSWORD, and root's \
+                       password must have 1 to 72 bytes";
+        return Err(Failure::new(USAGE, problem));
+    }
+    Ok(plan)
 }

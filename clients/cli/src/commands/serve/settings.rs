@@ -46,7 +46,8 @@ const SIGNS_OF_ETCD: [&str; 7] = [
     "listen-peer-urls",
 ];
 /// Settings that may contain a password, and so are neither trimmed nor quoted in messages.
-const SECRETS: [&str; 3] = [
+const SECRETS: [&str; 4] = [
+    "root-password",
     "discovery-user",
     "discovery-password",
     "discovery-auth-token",
@@ -151,18 +152,17 @@ impl Settings {
         !is_set(&"members") && SIGNS_OF_ETCD.iter().any(is_set)
     }
 
-    /// Bitnami's image of etcd has a variable with which the operator trusts the network.
+    /// Bitnami's image of etcd has a variable with which the operator trusts the network, or does not.
     fn read_bitnami_variable(&mut self, variables: &BTreeMap<OsString, OsString>) {
         const VARIABLE: &str = "ALLOW_NONE_AUTHENTICATION";
-        let value = variables.get(OsStr::new(VARIABLE));
-        let is_yes = |it: &OsString| {
-            ["yes", "true", "1"]
-                .iter()
-                .any(|yes| it.eq_ignore_ascii_case(yes))
+        let Some(value) = variables.get(OsStr::new(VARIABLE)) else {
+            return;
         };
-        if value.is_some_and(is_yes) {
-            self.take_unless_given(TRUSTED_NETWORK, VARIABLE.to_owned(), "all".into());
-        }
+        let (name, meaning) = match value.to_ascii_lowercase().as_bytes().trim_ascii() {
+            b"yes" | b"true" | b"1" => (TRUSTED_NETWORK, "all"),
+            _ => ("protect-clients", "true"),
+        };
+        self.take_unless_given(name, VARIABLE.to_owned(), meaning.into());
     }
 
     /// Rejects an empty data directory that hides one with data. A unit file may set the variable, while
@@ -667,7 +667,7 @@ mod tests {
     fn variables_with_other_purposes_stop_no_start() {
         let ours = "VERSION HOME OPTS IMAGE URL QUEUE CERT KEY JOB_KEY LOCK_NAME ELECTION_NAME PORT \
             SERVICE_HOST PORT_2379_TCP_ADDR PEERS_SERVICE_PORT_PEER METRICS_PORT AUTH_JWT_TOKEN_FILE";
-        let etcds = "VERSION ROOT_PASSWORD DAEMON_USER VOLUME_DIR ON_K8S DISABLE_STORE_MEMBER_ID";
+        let etcds = "VERSION DAEMON_USER VOLUME_DIR ON_K8S DISABLE_STORE_MEMBER_ID";
         for (prefix, names) in [(CONCLAVE_PREFIX, ours), (ETCD_PREFIX, etcds)] {
             for name in names.split_whitespace() {
                 let line = prepared("conclave serve", &[(&format!("{prefix}{name}"), "x")]);
