@@ -22,7 +22,7 @@ mod store;
 mod writer;
 
 pub use self::fjall::FjallCheckpoints;
-pub use first::{Continuation, FORMER_HOLDERS_MS, FirstCheckpoint};
+pub use first::{Continuation, FirstCheckpoint};
 pub use records::{Invalid, Reader, Verifier, bodies, decode, encode, keyspace_record, records};
 pub use schedule::Schedule;
 pub use sim::SimCheckpoints;

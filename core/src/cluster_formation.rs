@@ -325,13 +325,18 @@ impl Candidate {
     }
 
     /// Whether this cluster has removed the member whose data it has. A server that has just asked for
-    /// the removal of a later self is in the middle of replacing that.
+    /// the removal of a later self is in the middle of replacing that. A cluster that was restored since
+    /// has forgotten the removal, so there its list decides.
     fn is_unwanted(&self, view: &View) -> bool {
         let Directory::Removed(cluster, node) = self.directory else {
             return false;
         };
         let has_asked = self.vacated.iter().any(|it| it.0 == cluster);
-        let was_removed = cluster == view.cluster && view.roster.removed.contains(&node);
+        let was_removed = if cluster == view.cluster {
+            view.roster.removed.contains(&node)
+        } else {
+            !view.list.contains(&self.own)
+        };
         was_removed && !has_asked && !self.rejoins && !planted!(RejoinAfterARemoval)
     }
 }

@@ -411,14 +411,13 @@ impl<M: Machine> State<M> {
         }
     }
 
-    /// The log time at which an entry is due even without client commands: at the next timer, when
-    /// grants resume after a restore, or immediately while compacted versions remain.
+    /// The log time at which an entry is due even without client commands: at the next timer, or
+    /// immediately while compacted versions remain.
     pub fn next_due(&self) -> Option<LogTime> {
         if self.keyspace.has_superseded() {
             return Some(0);
         }
-        let timers = [self.machine.next_due(), self.system.grants_from];
-        timers.into_iter().flatten().min()
+        self.machine.next_due()
     }
 
     /// Applies the entry at `index`, which must be the next one. An empty entry changes nothing.

@@ -7,6 +7,7 @@
 //! history. `wire` defines the format, and `survey` collects the members' load. `fetch` and
 //! `payloads` transfer checkpoints and job bodies, on connections of their own. `membership` is
 //! for servers that are not members yet, and `standing` converts the responses that they get.
+//! `grants_wait` passes on the wait after a restore.
 //!
 //! All of this runs on the node thread between event loop iterations, so a message costs no context
 //! switch. The node only enqueues messages and never waits for the network.
@@ -16,6 +17,7 @@ pub mod bootstrap;
 mod dial;
 mod dialler;
 mod fetch;
+mod grants_wait;
 mod handshake;
 pub mod joining;
 mod lineage;
@@ -53,6 +55,7 @@ use crate::{
 };
 pub(crate) use dial::{request_membership, runs_old_release};
 pub(crate) use dialler::Dialler;
+use grants_wait::GrantsWait;
 use lineage::LineageFile;
 use outbox::Outbox;
 pub(crate) use survey::Reporter;
@@ -73,6 +76,7 @@ pub(crate) struct Peers {
     is_restored: bool,
     /// When this process started, if its log was empty.
     began_empty: Option<Instant>,
+    grants_wait: GrantsWait,
     known: watch::Sender<Known>,
     lineage: Mutex<LineageFile>,
     /// The release that each peer ran when it last sent a greeting.
@@ -133,6 +137,7 @@ impl Peers {
             is_restored: storage.state.as_ref().is_some_and(State::is_restored)
                 && !founding::is_founder(&settings.data_dir, topology.cluster),
             began_empty: (log.hard_state.term == 0).then(Instant::now),
+            grants_wait: GrantsWait::open(&settings.data_dir),
             known: watch::Sender::default(),
             lineage: LineageFile::open(&settings.data_dir, log, &topology.membership()).into(),
             releases: Mutex::default(),

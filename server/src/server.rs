@@ -356,6 +356,7 @@ impl Server {
         let serves = std::mem::take(&mut self.serves);
         tokio::spawn(warn_of_exposures(Arc::clone(&context)));
         tokio::spawn(has_run::note(Arc::clone(&context)));
+        tokio::spawn(Arc::clone(&context.peers).store_grants_wait());
         tokio::spawn(warn_of_absent_founders(Arc::clone(&context)));
         tokio::spawn(warn_if_unreached(Arc::clone(&context)));
         tokio::spawn(report_health(context, serves, self.phase.subscribe()));

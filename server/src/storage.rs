@@ -12,12 +12,14 @@
 //!     release         the release that has last started here, since 0.2.0
 //!     replaced        marks a directory that replaced a lost one and must not start
 //!     restore.*, before-force/, forced    from a restore or a forced start, see `restore`
+//!     former-holders  while a restored cluster grants nothing, see `former_holders`
 //!     founding, founder, beside-backups    from founding a cluster with `--members`, see `founding`
 //!     learner         while a learner replaces itself, see `learner`
 //!     removed-*/      the files of a former member, see `removed`
 //!     fixtures/       self-signed certificates
 //! ```
 
+pub(crate) mod former_holders;
 pub(crate) mod founding;
 pub mod inspect;
 pub(crate) mod issuer_keys;

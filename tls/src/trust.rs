@@ -10,7 +10,7 @@ use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error as RustlsError,
     SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::WebPkiSupportedAlgorithms,
+    crypto::{WebPkiSupportedAlgorithms, aws_lc_rs::default_provider},
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
@@ -46,13 +46,23 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// Whether both have a CA file, and the files share a certificate.
+    /// Whether both have a CA file, and `other` has one of these CAs, or the CA that has signed one.
     pub fn shares_ca_with(&self, other: &Self) -> bool {
         let [own, other] = [self, other].map(|trust| {
             let read = trust.authorities.as_deref().map(pem::certificates);
             read.and_then(Result::ok).unwrap_or_default()
         });
-        own.iter().any(|it| other.contains(it))
+        let algorithms = default_provider().signature_verification_algorithms;
+        let has_signed = |issuer: &[u8], subject: &[u8]| match (parse(issuer), parse(subject)) {
+            (Ok(issuer), Ok(subject)) if subject.issuer() == issuer.subject() => {
+                signature::check_certificate(&subject, &issuer, &algorithms).is_ok()
+            }
+            _ => false,
+        };
+        let mut pairs = own
+            .iter()
+            .flat_map(|ca| other.iter().map(move |it| (it, ca)));
+        pairs.any(|(theirs, ca)| theirs == ca || has_signed(theirs, ca))
     }
 }
 

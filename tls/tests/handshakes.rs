@@ -813,3 +813,14 @@ fn signed_again(mut der: Vec<u8>, authority: &Authority) -> Vec<u8> {
     der.truncate(der.len() - signature.len());
     [der, signature].concat()
 }
+
+#[test]
+fn an_intermediate_is_shared_with_its_root_but_not_with_a_namesake() {
+    let (files, root) = (Files::new(), Authority::new("root"));
+    let make_ca = |it: &mut CertificateParams| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let intermediate = trusting(&files.signed(&root, "clients", make_ca).cert);
+    let namesake = trusting(&files.write("namesake.pem", &Authority::new("root").pem));
+    let root = trusting(&files.write("root.pem", &root.pem));
+    assert!(root.shares_ca_with(&root) && intermediate.shares_ca_with(&root));
+    assert!(!root.shares_ca_with(&namesake) && !intermediate.shares_ca_with(&namesake));
+}

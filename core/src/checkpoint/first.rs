@@ -14,11 +14,6 @@ use crate::{
 /// The apply version with which etcd's data, and data before version 5, is restored. It is part of
 /// the cluster ID, so members of different releases must agree on it.
 const OLD_DATA_RESTORED_AT: u32 = 6;
-/// How long the clients of a lost cluster may trust their locks: no native client has a longer TTL by
-/// default. Sessions with longer ones count if the data shows them.
-pub const FORMER_HOLDERS_MS: u64 = 30_000;
-/// One session with a TTL of a day must not prolong an outage by as much.
-const FORMER_HOLDERS_MS_MAX: u64 = 300_000;
 
 /// Converts the old cluster's records into the new cluster's, one at a time. The conversion is
 /// deterministic, so each member can run it independently.
@@ -27,8 +22,6 @@ pub struct FirstCheckpoint {
     sum: Sum,
     system: CheckpointSystem,
     continuation: Continuation,
-    /// The longest TTL of a native session so far.
-    ttl_ms_max: u64,
 }
 
 /// How a restored cluster continues the old one. The default leaves all numbers to the clock.
@@ -40,8 +33,6 @@ pub struct Continuation {
     pub timestamps_floor: u64,
     /// It has the old one's founding ID, and so its backups and its relays.
     pub keeps_founding: bool,
-    /// It grants nothing at first, since holders in the old one may not have noticed its end.
-    pub awaits_former_holders: bool,
 }
 
 impl Continuation {
@@ -96,12 +87,6 @@ impl FirstCheckpoint {
                 key: Bytes::new(),
                 ..auth
             }),
-            Body::Session(ref session)
-                if !session.secret.is_empty() || !session.name.is_empty() =>
-            {
-                self.ttl_ms_max = self.ttl_ms_max.max(session.ttl_ms);
-                body
-            }
             body => body,
         };
         let record = encode(kept);
@@ -124,13 +109,8 @@ impl FirstCheckpoint {
             keeps_revisions,
             timestamps_floor,
             keeps_founding,
-            awaits_former_holders,
         } = self.continuation;
-        let wait_ms = self
-            .ttl_ms_max
-            .clamp(FORMER_HOLDERS_MS, FORMER_HOLDERS_MS_MAX);
         let founding_id = Some(self.system.founding_id).filter(|_| keeps_founding);
-        let grants_from = awaits_former_holders.then(|| self.system.log_time_ms + wait_ms);
         let system = encode(Body::System(CheckpointSystem {
             log_time_ms: self.system.log_time_ms,
             timestamps_end: self.system.timestamps_end.max(self.system.timestamps_floor),
@@ -140,7 +120,6 @@ impl FirstCheckpoint {
             keeps_revisions,
             timestamps_floor,
             founding_id: founding_id.unwrap_or(0),
-            grants_from_ms: grants_from.unwrap_or(0),
             ..CheckpointSystem::default()
         }));
         self.sum.add(&system);

@@ -594,7 +594,6 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         keeps_revisions,
         timestamps_floor,
         founding_id,
-        grants_from,
     } = system;
     let counts = Body::System(CheckpointSystem {
         log_time_ms: log_time,
@@ -609,7 +608,6 @@ fn system_records(system: System) -> impl Iterator<Item = Body> {
         keeps_revisions,
         timestamps_floor,
         founding_id,
-        grants_from_ms: grants_from.unwrap_or(0),
     });
     let members = members.into_iter().map(member_record);
     let ended = ended.into_iter().map(ended_record);

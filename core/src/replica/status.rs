@@ -57,8 +57,6 @@ pub struct Status {
     pub apply_version: u32,
     /// Tells this cluster from all others; 0 before apply version 11.
     pub founding_id: u64,
-    /// For how much longer a restored cluster grants nothing, as of the last applied entry.
-    pub grants_wait_ms: u64,
     /// An operator's lower bound for timestamps.
     pub timestamps_floor: u64,
     /// The newest cluster configuration known to be committed.
@@ -112,7 +110,6 @@ impl<M: Machine> Replica<M> {
         }
         status.apply_version = system.apply_version();
         status.founding_id = system.founding_id();
-        status.grants_wait_ms = system.grants_from().map_or(0, |it| it - system.log_time());
         status.timestamps_floor = system.timestamps_floor;
         status.term = consensus.term();
         status.leader = consensus.leader();

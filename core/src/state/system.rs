@@ -113,8 +113,6 @@ pub struct System {
     pub(crate) keeps_revisions: bool,
     /// See [`System::founding_id`].
     pub(crate) founding_id: u64,
-    /// See [`System::grants_from`].
-    pub(crate) grants_from: Option<LogTime>,
 }
 
 impl System {
@@ -174,12 +172,6 @@ impl System {
         self.founding_id
     }
 
-    /// The log time until which holders of the cluster that this one was restored from may still be at
-    /// work, unless it has passed. Members submit nothing that grants before then.
-    pub fn grants_from(&self) -> Option<LogTime> {
-        self.grants_from
-    }
-
     /// The members that raised the NOSPACE alarm.
     pub fn out_of_space(&self) -> &BTreeSet<NodeId> {
         &self.out_of_space
@@ -222,7 +214,6 @@ impl System {
             marks,
         } = stamp;
         self.log_time = self.log_time.max(log_time_ms);
-        self.grants_from.take_if(|from| *from <= self.log_time);
         self.wall_ms = if self.apply_version >= WALL_CLOCK_SINCE {
             // The time never goes back, not even for an entry that was proposed before the upgrade, and
             // so has no agreed time.
@@ -268,10 +259,8 @@ impl System {
             keeps_revisions,
             timestamps_floor,
             founding_id,
-            grants_from_ms,
         } = counts;
         self.founding_id = founding_id;
-        self.grants_from = Some(grants_from_ms).filter(|it| *it != 0);
         self.keeps_revisions = keeps_revisions;
         self.timestamps_floor = timestamps_floor;
         self.backup_ms = backup_date_ms;

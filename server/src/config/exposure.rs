@@ -24,6 +24,8 @@ use super::{
     options::{PeerTls, Settings},
 };
 
+const VARIABLE: &str = "CONCLAVE_TRUSTED_NETWORK";
+
 /// The ports on which the operator trusts everybody who can connect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrustedNetwork {
@@ -50,7 +52,7 @@ impl TrustedNetwork {
             (true, false) => "clients",
             (false, _) => "peers",
         };
-        format!("CONCLAVE_TRUSTED_NETWORK={value}")
+        format!("{VARIABLE}={value}")
     }
 }
 
@@ -128,6 +130,12 @@ impl Settings {
         let dangers = Vec::from_iter(clients.into_iter().chain(peers));
         let what = if !dangers.is_empty() {
             let line = self.access.trusted_network.or(needed).variable();
+            // With `peers` alone, a new member of an open cluster would start, and turn its clients away.
+            let may_lack_users = has_users.is_none() && !self.access.creates_root;
+            let line = match self.open_client_address().filter(|_| may_lack_users) {
+                Some(_) => format!("{VARIABLE}=all, or {line} if the cluster has users"),
+                None => line,
+            };
             let dangers = dangers.join(", and ");
             format!("{dangers}; if every host on that network may do so, add {line}")
         } else if has_users == Some(true) && self.admits_clients_as_peers() {
@@ -182,7 +190,7 @@ impl Settings {
 mod tests {
     use crate::config::options::Options;
 
-    /// The end of the refusal for a member that listens on these hosts.
+    /// The first value that the refusal offers to a member that listens on these hosts.
     fn line(clients: &str, peers: &str, trusted: &str, has_users: Option<bool>) -> Option<String> {
         let mut options = Options {
             listen_client_urls: vec![format!("http://{clients}:1")],
@@ -195,7 +203,8 @@ mod tests {
             .unwrap()
             .check_exposure(has_users)
             .err()?;
-        Some(refusal.to_string().rsplit('=').next()?.to_owned())
+        let text = refusal.to_string();
+        Some(text.split_once('=')?.1.split(',').next()?.to_owned())
     }
 
     #[test]
@@ -208,6 +217,8 @@ mod tests {
             ("10.0.0.1", "localhost", "", None, None),
             ("db1", "db1", "", Some(true), Some("peers")),
             ("db1", "db1", "", Some(false), Some("all")),
+            ("db1", "db1", "", None, Some("all")),
+            ("localhost", "db1", "", None, Some("peers")),
             ("db1", "db1", "peers", Some(false), Some("all")),
             ("db1", "db1", "clients", None, Some("all")),
             ("db1", "db1", "ALL", Some(false), None),

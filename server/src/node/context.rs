@@ -289,7 +289,7 @@ impl ServiceContext {
         flow: Option<Flow>,
         patience: Option<Duration>,
     ) -> Result<Answer, ApiError> {
-        if let Some(patience) = patience.filter(|_| self.handle.status().grants_wait_ms != 0) {
+        if let Some(patience) = patience.filter(|_| !self.peers.grants_wait().is_zero()) {
             Box::pin(grants::hold(self, patience)).await?;
         }
         let mut tries = AGREED_WITHIN_TRIES;

@@ -4,7 +4,7 @@
 //! operator restores a backup on other machines within that time. The new cluster knows nothing of that
 //! holder, and would grant `deploy` to a second one.
 //!
-//! So the state of a restored cluster has a time before which no member submits a command that can
+//! So for a while after a restore, no member submits a command that can
 //! grant a lock, a leadership, a slot or a job. A write of a key with a lease counts too, since that is
 //! how etcd's clients lock. Such a call waits for as long as it would wait for a holder, and all
 //! others are served at once.
@@ -20,7 +20,7 @@ use tokio::time::{self, Instant};
 
 use super::{context::ServiceContext, status::ApiError};
 
-/// How often a held call checks the state. Thousands may be held.
+/// How often a held call checks the wait. Thousands may be held.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long this command may be held, or `None` if it grants nothing.
@@ -75,7 +75,7 @@ fn puts_with_lease(txn: &Txn) -> bool {
 pub(super) async fn hold(context: &ServiceContext, patience: Duration) -> Result<(), ApiError> {
     let began = Instant::now();
     loop {
-        match context.handle.status().grants_wait_ms {
+        match context.peers.grants_wait().as_millis() as u64 {
             0 => return Ok(()),
             left_ms if began.elapsed() >= patience => {
                 return Err(ApiError::AwaitsFormerHolders(left_ms.div_ceil(1_000)));

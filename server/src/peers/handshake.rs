@@ -62,11 +62,12 @@ const NEW_FOR: Duration = Duration::from_secs(10);
 const VERSION_CHARS_MAX: usize = 64;
 
 impl Peers {
-    /// Adds the cluster configuration, lineage and version to this member's first frame.
+    /// Adds the cluster configuration, lineage, version and wait to this member's first frame.
     pub(super) fn introduce(&self, frame: &mut PeerFrame) {
         frame.roster = Some(self.known.borrow().membership.to_schema());
         frame.lineage = self.lineage().get().to_schema();
         frame.version = env!("CARGO_PKG_VERSION").to_owned();
+        frame.grants_wait_ms = self.grants_wait().as_millis() as u64;
     }
 
     /// Handles the first frame of a peer with this cluster's ID, or returns why it is rejected.
@@ -101,6 +102,7 @@ impl Peers {
         }
         if let Some(greeting) = &frame.greeting {
             self.check_directory(greeting)?;
+            self.join_grants_wait(frame.grants_wait_ms);
             if self.link(from).is_some() {
                 let version = frame.version.chars().take(VERSION_CHARS_MAX);
                 self.releases().insert(from, version.collect());

@@ -41,18 +41,27 @@ const ID_WITHIN: Duration = Duration::from_secs(5);
 impl Backups {
     /// Fails if the settings can never work. It makes no request, and so passes during an outage.
     pub(super) fn check(&self) -> Result<(), OptionsError> {
-        // That file may appear later in a boot.
-        let bundle = env::var("AWS_CA_BUNDLE").unwrap_or_default();
-        let lacks_bundle = !bundle.trim().is_empty() && is_missing(bundle.trim().as_ref());
-        match Store::of(&self.directory) {
-            Err(error) if !(lacks_bundle && Store::is_url(&self.directory)) => {
-                Err(OptionsError::Unusable {
-                    flag: "snapshot-dir",
-                    what: format!("{}: {error}", self.directory.display()),
-                })
+        // These files may appear later in a boot.
+        let lacks_cas = ["AWS_CA_BUNDLE", "SSL_CERT_FILE", "SSL_CERT_DIR"]
+            .map(|variable| env::var(variable).unwrap_or_default())
+            .iter()
+            .any(|path| !path.trim().is_empty() && is_missing(path.trim().as_ref()));
+        let text = self.directory.to_string_lossy();
+        let first = text.split('/').next().unwrap_or_default();
+        let problem = match Store::of(&self.directory) {
+            // As in `nas:/backups` or `~/backups`.
+            Ok(Store::Disk) if first.contains(':') || first.starts_with('~') => {
+                "expected a path, or a URL that begins with s3://; for a local folder of that name, \
+                 begin with ./"
+                    .to_owned()
             }
-            _ => Ok(()),
-        }
+            Err(error) if !(lacks_cas && Store::is_url(&self.directory)) => error.to_string(),
+            _ => return Ok(()),
+        };
+        Err(OptionsError::Unusable {
+            flag: "snapshot-dir",
+            what: format!("{text}: {problem}"),
+        })
     }
 
     /// Checks the settings of a bucket, or creates a local directory and checks that it is writable.

@@ -72,6 +72,8 @@ pub struct Plan {
     pub keeps_revisions: bool,
     /// The user and password with which to ask to become a member.
     pub login: Option<(String, String)>,
+    /// Whether discovery or DNS will name other founders.
+    pub discovers: bool,
     /// Whether `--join` is set, which forbids founding an empty cluster.
     pub must_join: bool,
 }

@@ -15,6 +15,7 @@ use std::{
     path::{Path, PathBuf},
     sync::mpsc,
     thread,
+    time::Duration,
 };
 
 pub use conclave_core::oracle::{COUNTER_BITS, RAISE_MAX};
@@ -40,7 +41,7 @@ use crate::{
     random,
     storage::{
         self, CHECKPOINTS, LINEAGE, LOG, PAYLOADS, REPLACED, Storage, StorageError, failed,
-        learner, members, payloads, rename,
+        former_holders, learner, members, payloads, rename,
         snapshot::{Contents, Sink, Snapshot},
     },
 };
@@ -155,9 +156,6 @@ fn restore_hashed_by(
 ) -> Result<(Topology, Contents), RestoreError> {
     let continuation = Continuation {
         keeps_founding: keeps_founding(snapshot, options)?,
-        // Kept revisions are for a planned move, and etcd grants at once too.
-        awaits_former_holders: !options.former_holders_stopped
-            && numbering.revisions != Revisions::Kept,
         ..numbering.continuation()
     };
     let (floor, skipped) = match numbering.revisions {
@@ -177,17 +175,14 @@ fn restore_hashed_by(
         } = continuation;
         inputs += &format!(" {keeps_revisions} {skipped} {timestamps_floor}");
     }
-    for (is_chosen, choice) in [
-        (continuation.keeps_founding, " keeps-founding"),
-        (options.former_holders_stopped, " former-holders-stopped"),
-    ] {
-        inputs.extend(is_chosen.then_some(choice));
-    }
+    inputs.extend(continuation.keeps_founding.then_some(" keeps-founding"));
     let path = options.data_dir();
     storage::make_durable(&path).map_err(failed(&path))?;
     let _lock = storage::lock_if_exists(&path)?;
     check(options)?;
-    let restored = stage(&path, continuation, |sink, importer| {
+    // Kept revisions are for a planned move, and etcd grants at once too.
+    let waits = !options.former_holders_stopped && numbering.revisions != Revisions::Kept;
+    let restored = stage_with_wait(&path, continuation, waits, |sink, importer| {
         let contents = snapshot.read_all(sink, &mut |payload| importer.push(payload))?;
         let mut options = options.clone();
         options.initial_cluster_token += &format!("{} {inputs}", hash()?);
@@ -240,12 +235,12 @@ pub(crate) fn force(
     }
     let continuation = Continuation {
         keeps_founding: options.keeps_founding || !has_moved,
-        awaits_former_holders: !options.former_holders_stopped,
         ..Continuation::default()
     };
     let alone = vec![(name.clone(), peer_url)];
     let topology = Topology::new(name, alone, &random::random().to_string())?;
-    let (topology, ()) = stage(path, continuation, |sink, importer| {
+    let waits = !options.former_holders_stopped;
+    let (topology, ()) = stage_with_wait(path, continuation, waits, |sink, importer| {
         payloads::copy_fresh(&state, &old.payloads, importer)?;
         Ok((read_state(&mut state, sink)?, topology, ()))
     })?;
@@ -328,6 +323,26 @@ pub(crate) fn parts(state: &mut State<Coordinator>) -> impl Iterator<Item = Part
 fn read_state(state: &mut State<Coordinator>, sink: Sink<'_>) -> io::Result<Revision> {
     checkpoint::bodies(parts(state)).try_for_each(sink)?;
     Ok(state.keyspace().revision())
+}
+
+/// Like [`stage`], with the file of [`former_holders`], which replaces any of an earlier restore.
+fn stage_with_wait<T>(
+    data_dir: &Path,
+    continuation: Continuation,
+    waits: bool,
+    read: impl FnOnce(Sink<'_>, &mut Importer) -> Source<T>,
+) -> Result<(Topology, T), RestoreError> {
+    stage(data_dir, continuation, |sink, importer| {
+        let mut wait = former_holders::WAIT_MIN;
+        let mut measure = |record: Record| {
+            wait = wait.max(former_holders::wait_for(&record));
+            sink(record)
+        };
+        let source = read(&mut measure, importer)?;
+        let wait = if waits { wait } else { Duration::ZERO };
+        former_holders::write(&data_dir.join(UNFINISHED), wait)?;
+        Ok(source)
+    })
 }
 
 /// Writes all of a member's files to [`UNFINISHED`]. `read` yields the old records,
@@ -484,7 +499,15 @@ fn move_files(data_dir: &Path) -> io::Result<()> {
         storage::make_durable(&before)?;
         rename(&data_dir.join(name), &before.join(name))?;
     }
-    let names = [FORCED, UNSTARTED, members::FILE, CHECKPOINTS, LOG].into_iter();
+    let names = [
+        FORCED,
+        UNSTARTED,
+        former_holders::FILE,
+        members::FILE,
+        CHECKPOINTS,
+        LOG,
+    ]
+    .into_iter();
     for name in names.filter(|name| ready.join(name).exists()) {
         if data_dir.join(name).exists() {
             storage::make_durable(&before)?;

@@ -12,9 +12,11 @@ use crate::support::{
     snapshots::save,
 };
 
+/// The wait of the newest member.
 async fn wait_ms(cluster: &Cluster) -> u64 {
     let status = run(cluster, "status -o json").await.json();
-    status["servers"][0]["grants_wait_ms"].as_u64().unwrap()
+    let server = status["servers"].as_array().unwrap().last().unwrap();
+    server["grants_wait_ms"].as_u64().unwrap()
 }
 
 #[tokio::test]
@@ -60,7 +62,7 @@ async fn a_restore_by_hand_waits_for_the_longest_ttl_up_to_five_minutes() {
     };
     let _session = cluster.client().session(options).await.unwrap();
     save(&cluster, "").await;
-    for (flags, expected) in [("", 200_000..=300_000), ("--keep-revisions", 0..=0)] {
+    for (flags, expected) in [("--keep-revisions", 0..=0), ("", 200_000..=300_000)] {
         cluster.kill(0);
         std::fs::remove_dir_all(cluster.data_dir(0)).unwrap();
         let members = cluster.initial_cluster();
@@ -71,4 +73,13 @@ async fn a_restore_by_hand_waits_for_the_longest_ttl_up_to_five_minutes() {
         let wait_ms = wait_ms(&cluster).await;
         assert!(expected.contains(&wait_ms), "{flags}: {wait_ms}");
     }
+
+    // A member that joins waits too, also after a restart.
+    cluster.extend();
+    cluster.join(1).await;
+    assert!(wait_ms(&cluster).await > 0);
+    cluster.stop(1).await;
+    cluster.spawn(1);
+    ready(cluster.ports(1).0).await;
+    assert!(wait_ms(&cluster).await > 0);
 }

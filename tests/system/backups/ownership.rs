@@ -192,6 +192,8 @@ async fn settings_that_cannot_work_stop_the_start() {
     for (flags, text) in [
         ("--snapshot-dir=gs://backups/prod", "s3://"),
         ("--snapshot-dir=S3://backups/prod", "s3://"),
+        ("--snapshot-dir=nas:/backups", "s3://"),
+        ("--snapshot-dir=~/backups", "./"),
         ("--bcrypt-cost=3", "4 to 31"),
         ("--metrics=all", "basic or extensive"),
         ("--config-file=empty.yml", "is empty"),

@@ -43,7 +43,7 @@ fn survivor(release: &str) -> Cluster {
 /// Starts one member on the last release's data, with `--force-new-cluster` and the hold.
 fn forced() -> Cluster {
     let mut cluster = survivor(LAST_RELEASE);
-    cluster.spawn_with(0, &[FORCE, HOLD]);
+    cluster.spawn_with(0, &[FORCE, HOLD, "--former-holders-stopped=false"]);
     cluster
 }
 

@@ -306,7 +306,7 @@ pub(crate) fn run(args: ServeArgs, global: Global) -> Result<u8, Failure> {
     if args.check {
         return check::run(&options(args, &plan), &plan, &global, retry);
     } else if !plan.members.is_empty() {
-        if args.discovery.is_given() || args.srv.domain().is_some() {
+        if plan.discovers {
             tracing::warn!("ignoring the discovery settings, since --members is set");
         }
         members::run(&options(args, &plan), &plan, retry.0)?;

@@ -179,7 +179,7 @@ pub(super) fn status(context: &ServiceContext) -> v1::StatusResponse {
             .collect(),
         apply_version: status.apply_version,
         founding_id: status.founding_id,
-        grants_wait_ms: status.grants_wait_ms,
+        grants_wait_ms: context.peers.grants_wait().as_millis() as u64,
         exposures: settings.exposures(status.auth.is_enabled()),
         space_notices: context.space_notices(),
         issuers: context

@@ -105,7 +105,9 @@ impl<'a> Applicant<'a> {
         // A resuming member opens no lobby. A probe that succeeded there would not expect the long
         // silence while the member reads its log.
         if !may_resume {
-            empty::watch(&self.local.settings, self.plan, &lobby);
+            if self.local.directory == Some(Directory::Empty) {
+                empty::watch(&self.local.settings, self.plan, &lobby);
+            }
             lobby.open(&self.local.settings)?;
             while !self.advance(&lobby).await? {
                 time::sleep(ROUND_EVERY).await;
@@ -182,11 +184,15 @@ impl<'a> Applicant<'a> {
         self.leaderless_since = round.lacks_leader().then_some(since);
         let data_dir = self.local.data.check()?;
         let step = lobby.candidate().decide(&round.found);
-        if !matches!(
+        let objection = lobby.objection().clone().or(round.objection.clone());
+        let objection = objection.filter(|_| !empty::is_ordered(self.plan));
+        let is_empty = matches!(self.founder.staged, Some(Staged::Empty(_)));
+        let may_found = matches!(
             step,
             Step::Found
                 | Step::Wait(Obstacle::Founder | Obstacle::Silent(_) | Obstacle::OwnAddress)
-        ) {
+        );
+        if !may_found || is_empty && objection.is_some() {
             self.founder.staged = None;
             founding::abandon(data_dir)?;
         }
@@ -194,7 +200,6 @@ impl<'a> Applicant<'a> {
             Step::Resume => return Ok(true),
             // Staging takes time, so only a later round may commit: all must still be empty.
             Step::Found if self.founder.staged.is_some() => {
-                let is_empty = matches!(self.founder.staged, Some(Staged::Empty(_)));
                 if (is_empty || self.local.settings.access.creates_root)
                     && let Err(refusal) = protection::check_founding(&self.local.settings)
                 {
@@ -206,7 +211,9 @@ impl<'a> Applicant<'a> {
             }
             Step::Found => {
                 let founder = &mut self.founder;
-                founder.stage(&self.local, self.plan, lobby, &round).await
+                founder
+                    .stage(&self.local, self.plan, lobby, objection)
+                    .await
             }
             Step::Take(node, view) => match self.check_room() {
                 Ok(()) => return self.local.assign_to(node, &view).map(|()| true),

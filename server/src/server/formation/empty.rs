@@ -4,12 +4,13 @@
 //! cluster would grant every lock anew, have no users, and save backups beside the real ones.
 //!
 //! So a server looks for signs outside of its data directory that a cluster has run: snapshots in its
-//! backup folder, and the file of `--has-run-file`. Either forbids an empty founding, and nothing else.
+//! backup folders, and the file of `--has-run-file`. Either forbids an empty founding, and nothing else.
 //! `--found-empty` overrides both on the day that it names, so a flag that is forgotten does no harm.
 //! Every listed server looks, and tells the founder, which may be the only one on a new machine.
 
 use std::{
     io::{self, ErrorKind},
+    path::Path,
     sync::Arc,
     thread,
     time::Duration,
@@ -20,7 +21,7 @@ use jiff::{Timestamp, civil::Date, tz::TimeZone};
 use super::{Plan, lobby::Lobby};
 use crate::{
     config::options::Settings,
-    storage::snapshot::{Series, Store},
+    storage::snapshot::{Series, Store, source},
 };
 
 /// How often a waiting server looks again, since a backup folder may be mounted late.
@@ -84,12 +85,24 @@ pub(super) fn check(settings: &Settings, plan: &Plan, only_own: bool) -> Result<
         let sign = format!("{} says that a cluster has run here", file.display());
         return Err(Objection::HasRun(sign));
     }
-    let Some(backups) = settings.backups.as_ref().filter(|_| plan.is_strict) else {
+    if !plan.is_strict {
         return Ok(());
-    };
-    let folder = &backups.directory;
-    let own = backups.series(&settings.name);
-    let counts = |file: &str| Series::is_snapshot(file) && (!only_own || own.has(file));
+    }
+    // Only the founder must be able to read that location.
+    if let Some(location) = &plan.restore_from
+        && let found @ Err(Objection::HasRun(_)) = list(source::folder(location), &|_| true)
+    {
+        return found;
+    }
+    settings.backups.iter().try_for_each(|backups| {
+        let own = backups.series(&settings.name);
+        list(&backups.directory, &|file| !only_own || own.has(file))
+    })
+}
+
+/// Fails if the folder has a snapshot that `counts`.
+fn list(folder: &Path, counts: &dyn Fn(&str) -> bool) -> Result<(), Objection> {
+    let counts = |file: &str| Series::is_snapshot(file) && counts(file);
     match Store::of(folder).and_then(|it| it.list(folder, &counts)) {
         Ok(files) => files.last().map_or(Ok(()), |it| {
             let (folder, example) = (folder.display(), it.name.escape_debug());

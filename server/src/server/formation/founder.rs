@@ -7,16 +7,17 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use conclave_core::{checkpoint::FORMER_HOLDERS_MS, cluster_formation::voters_needed};
+use conclave_core::cluster_formation::voters_needed;
 use tokio::{
     task,
     time::{self, Instant},
 };
 
-use super::{Plan, empty, lobby::Lobby, local_state::LocalState, round::Round};
+use super::{Plan, empty, lobby::Lobby, local_state::LocalState};
 use crate::{
     config::options::ClusterState,
     storage::{
+        former_holders,
         founding::{self, Seed},
         snapshot::{
             Snapshot,
@@ -28,9 +29,6 @@ use crate::{
 /// How long a founder listens for members of a former cluster. They dial a new listener within this
 /// time, which is their longest reconnect backoff plus a connect timeout.
 const FORMER_PEERS_WITHIN: Duration = Duration::from_millis(1_500);
-/// How long a founder waits before it serves a restored state. This does not cover etcd's lock clients,
-/// whose default TTL is 60 s.
-const FORMER_HOLDERS_WITHIN: Duration = Duration::from_millis(FORMER_HOLDERS_MS);
 /// An attempt may be a large download. So the pause after it is as long as all failed ones
 /// together, up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(3_600);
@@ -55,19 +53,19 @@ pub(super) struct Founder {
 }
 
 impl Founder {
-    /// Sets `staged`, or returns why the server must wait.
+    /// Sets `staged`, or returns why the server must wait. With an `objection`, it only restores.
     pub(super) async fn stage(
         &mut self,
         local: &LocalState,
         plan: &Plan,
         lobby: &Lobby,
-        round: &Round,
+        objection: Option<String>,
     ) -> Result<(), String> {
         let began = Instant::now();
         if let Some((reason, _)) = self.failure.as_ref().filter(|it| began < it.1) {
             return Err(reason.clone());
         }
-        let staged = attempt(local, plan, lobby, round).await;
+        let staged = attempt(local, plan, lobby, objection).await;
         self.spent += began.elapsed();
         let retry_at = Instant::now() + self.spent.min(PAUSE_MAX);
         self.failure = staged.as_ref().err().map(|it| (it.clone(), retry_at));
@@ -81,19 +79,18 @@ async fn attempt(
     local: &LocalState,
     plan: &Plan,
     lobby: &Lobby,
-    round: &Round,
+    objection: Option<String>,
 ) -> Result<Staged, String> {
     let began = Instant::now();
     if let Some(location) = &plan.restore_from {
         lobby.stay(&format!("all listed servers are empty: reading {location}"));
     }
-    let objection = lobby.objection().clone().or(round.objection.clone());
     let newest = find(local, plan, objection).await?;
     let staged = write(local, plan, newest).await?;
     time::sleep_until(lobby.opened_at().unwrap_or(began) + FORMER_PEERS_WITHIN).await;
     if matches!(staged, Staged::Restored(..)) {
         lobby.stay("giving the lock holders of the lost cluster 30 seconds to notice");
-        time::sleep_until(began + FORMER_HOLDERS_WITHIN).await;
+        time::sleep_until(began + former_holders::WAIT_MIN).await;
     }
     Ok(staged)
 }
@@ -148,7 +145,7 @@ async fn find(
             ))
         }
         Ok(found) => match (&found, objection) {
-            (Newest::Unmatched(_), Some(objection)) if !empty::is_ordered(plan) => {
+            (Newest::Unmatched(_), Some(objection)) => {
                 Err(format!("all listed servers are empty, but {objection}"))
             }
             _ => Ok(found),

@@ -34,7 +34,7 @@ pub fn check_founding(options: &Options, plan: &Plan) -> Result<(), ServerError>
     storage::check_neighbours(options)?;
     startup::check_files(&settings)?;
     loop {
-        match empty::check(&settings, plan, !others.is_empty()) {
+        match empty::check(&settings, plan, plan.discovers || !others.is_empty()) {
             Err(objection @ Objection::Unreadable(_)) => tracing::warn!("waiting: {objection}"),
             checked => return judge(&settings, checked),
         }
@@ -48,7 +48,10 @@ pub(in crate::server) fn check_founding_once(
     plan: &Plan,
     has_others: bool,
 ) -> Result<(), ServerError> {
-    judge(settings, empty::check(settings, plan, has_others))
+    judge(
+        settings,
+        empty::check(settings, plan, plan.discovers || has_others),
+    )
 }
 
 fn judge(settings: &Settings, signs: Result<(), Objection>) -> Result<(), ServerError> {

@@ -85,13 +85,16 @@ fn newest_own(
     own: &[(String, Url)],
 ) -> Option<String> {
     let (directory, pattern) = split(location);
+    let mut others = Vec::new();
     while !own.is_empty() {
         let file = choose(pattern, &files).ok()??;
         let opened = store.open(format!("{directory}{file}").as_ref()).ok()?;
         let header = Header::of(&*opened).ok().filter(|it| it.founding_id != 0)?;
         if header.shares_a_member(own.iter().map(|(name, url)| (name.as_str(), url))) {
-            return Some(file);
+            // Otherwise the cluster has moved since, and this file is outdated.
+            return Some(file).filter(|_| !others.contains(&header.founding_id));
         }
+        others.push(header.founding_id);
         files.retain(|it| it.name != file);
     }
     None
@@ -141,6 +144,11 @@ fn choose(pattern: &str, matching: &[Entry]) -> io::Result<Option<String>> {
 fn saved_at(name: &str, modified: SystemTime) -> SystemTime {
     let named = series::parse(name).and_then(|(_, time)| SystemTime::try_from(time).ok());
     named.map_or(modified, |time| modified.min(time))
+}
+
+/// The folder in which the location is.
+pub(crate) fn folder(location: &str) -> &Path {
+    split(location).0.as_ref()
 }
 
 /// The directory keeps its last slash.

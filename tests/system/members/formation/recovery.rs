@@ -56,6 +56,20 @@ async fn a_first_start_advises_no_forced_start_and_a_rejoining_is_announced() {
 }
 
 #[tokio::test]
+async fn a_removed_server_stays_out_of_a_forced_cluster_that_does_not_list_it() {
+    let mut cluster = servers("recovery-removed-forced", 2);
+    start_all(&mut cluster, 2, "").await;
+    ok(&cluster, "member remove n1").await;
+    logs(&cluster, 1, "stays idle").await;
+    cluster.kill(1);
+    cluster.kill(0);
+    start(&mut cluster, 0, 1, FORCE);
+    ready(cluster.ports(0).0).await;
+    start(&mut cluster, 1, 2, "");
+    logs(&cluster, 1, "`conclave member add n1 --peer-urls").await;
+}
+
+#[tokio::test]
 async fn a_server_that_finds_only_an_unrelated_cluster_says_that_first() {
     let mut cluster = servers("recovery-unrelated", 2);
     start_all(&mut cluster, 1, "").await;

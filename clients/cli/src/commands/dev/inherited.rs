@@ -12,7 +12,7 @@ use std::ffi::OsStr;
 use crate::commands::serve::settings;
 
 /// The beginnings of the names of those settings.
-const DROPPED: [&str; 18] = [
+const DROPPED: [&str; 19] = [
     "config-file",
     "create-root",
     "data-dir",
@@ -25,6 +25,7 @@ const DROPPED: [&str; 18] = [
     "keep-",
     "members",
     "name",
+    "peer-",
     "rejoin",
     "restore-",
     "root-password",
@@ -39,9 +40,7 @@ pub(super) fn dropped<T: AsRef<OsStr>>(variables: impl Iterator<Item = T>) -> Ve
     let is_dropped = |variable: &T| {
         let name = settings::name_of(&variable.as_ref().to_string_lossy());
         name.is_some_and(|name| {
-            !known.contains(&name)
-                || name == "check"
-                || DROPPED.iter().any(|it| name.starts_with(it))
+            !known.contains(&name) || DROPPED.iter().any(|it| name.starts_with(it))
         })
     };
     variables.filter(is_dropped).collect()

@@ -116,6 +116,7 @@ pub(super) fn plan(args: &ServeArgs, global: &Global) -> Result<Plan, Failure> {
         rejoins: given.rejoin,
         keeps_revisions: given.keep_revisions,
         login: args.formation.login(global)?,
+        discovers: args.discovery.is_given() || args.srv.domain().is_some(),
         must_join: !args.join.is_empty(),
     };
     let is_root =

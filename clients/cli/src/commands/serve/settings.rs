@@ -252,6 +252,8 @@ impl Settings {
             let origin = variable.to_string_lossy();
             if let Some(name) = name_of(&origin).filter(|_| origin.starts_with(prefix))
                 && !unknown::is_for_others(&name)
+                // With that in its environment, a service would never serve.
+                && name != "check"
             {
                 self.take_unless_given(&name, origin.to_string(), value.clone());
             }
@@ -378,7 +380,7 @@ impl Given {
         flag.push("=");
         match self.value.to_str() {
             // Neither systemd nor Docker strips a comment at the end of a line.
-            Some(value) if self.is_variable() && !SECRETS.contains(&name) && has_comment(value) => {
+            Some(value) if self.is_variable() && !is_free_text(name) && has_comment(value) => {
                 let origin = &self.origin;
                 let message =
                     format!("{origin} ends in a comment: `{value}`; give that its own line");
@@ -446,6 +448,10 @@ pub(crate) fn name_of(variable: &str) -> Option<String> {
     let mut prefixes = [CONCLAVE_PREFIX, ETCD_PREFIX].into_iter();
     let name = prefixes.find_map(|it| variable.strip_prefix(it))?;
     Some(stable_name(&name.to_lowercase().replace('_', "-")).to_owned())
+}
+
+fn is_free_text(setting: &str) -> bool {
+    SECRETS.contains(&setting) || setting == "initial-cluster-token"
 }
 
 fn has_comment(value: &str) -> bool {
@@ -651,7 +657,11 @@ mod tests {
             ("CONCLAVE_MEMBER", "CONCLAVE_MEMBERS?"),
             ("CONCLAVE_DATADIR", "CONCLAVE_DATA_DIR?"),
             ("CONCLAVE_NAEM", "CONCLAVE_NAME?"),
-            ("CONCLAVE_PEER_CA_FILE", "CONCLAVE_PEER_"),
+            ("CONCLAVE_PEER_CA_FILE", "CONCLAVE_PEER_TRUSTED_CA_FILE?"),
+            ("CONCLAVE_TRUSTED_CA_PATH", "CONCLAVE_TRUSTED_CA_FILE?"),
+            ("CONCLAVE_DATA_DIRECTORY", "CONCLAVE_DATA_DIR?"),
+            ("CONCLAVE_MEMBER_LIST", "CONCLAVE_MEMBERS?"),
+            ("CONCLAVE_CLUSTER_MEMBERS", "CONCLAVE_MEMBERS?"),
             ("CONCLAVE_CLIENT_TRUSTED_CA_FILE", "TRUSTED_CA_FILE?"),
             ("ETCD_CLIENT_CERT_AUHT", "ETCD_CLIENT_CERT_AUTH?"),
         ] {
@@ -674,6 +684,8 @@ mod tests {
                 assert_eq!(line.unwrap(), "conclave serve");
             }
         }
+        let line = prepared("conclave serve", &[("CONCLAVE_CHECK", "1")]);
+        assert_eq!(line.unwrap(), "conclave serve");
         for setting in names() {
             assert!(!unknown::is_for_others(&setting), "{setting}");
         }

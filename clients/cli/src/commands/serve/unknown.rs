@@ -57,19 +57,33 @@ pub(super) fn is_for_others(name: &str) -> bool {
 
 /// The setting that `name` is most like, among those that it resembles if there are any.
 pub(super) fn nearest<'a>(name: &str, settings: &[&'a str]) -> Option<&'a str> {
-    let rank = |it: &&str| (!resembles(name, it), strsim::damerau_levenshtein(name, it));
+    // `peer-ca-file` is nearer to `peer-trusted-ca-file` than to `peer-crl-file`.
+    let rank = |it: &&str| {
+        let distance = strsim::damerau_levenshtein(name, it);
+        let is_close = distance <= 1 || has_words_of(it, name);
+        (!resembles(name, it), !is_close, distance)
+    };
     settings.iter().copied().min_by_key(rank)
 }
 
-/// Whether `name` is the beginning of a setting, has a slip of the finger, or has a word too few or many.
+/// Whether `name` is the beginning of a setting, has a slip of the finger, has a word too few or many, or
+/// ends in other words.
 pub(super) fn resembles(name: &str, setting: &str) -> bool {
     let slips_max = if setting.len() < 7 { 1 } else { 2 };
-    let has_words_of = |one: &str, other: &str| {
-        let has = |word| one.split('-').any(|it| it == word);
-        other.contains('-') && other.split('-').all(has)
-    };
+    let words = Vec::from_iter(name.split('-'));
+    let first_two = Vec::from_iter(setting.split('-').take(2));
+    // A server without its list begins a cluster of its own.
+    let is_list = words.len() == 2 && words.iter().any(|it| it.starts_with("member"));
     name.len() >= BEGINNING_MIN && setting.starts_with(name)
         || strsim::damerau_levenshtein(name, setting) <= slips_max
         || has_words_of(name, setting)
         || has_words_of(setting, name)
+        || first_two.len() == 2 && name.starts_with(&first_two.join("-"))
+        || setting == "members" && is_list
+}
+
+/// Whether `other` has several words, and `one` has them all.
+fn has_words_of(one: &str, other: &str) -> bool {
+    let has = |word| one.split('-').any(|it| it == word);
+    other.contains('-') && other.split('-').all(has)
 }
