@@ -97,7 +97,9 @@ impl Run {
 
     fn start_listed(&mut self) -> io::Result<()> {
         let list = self.cluster.listed(0..self.listed);
-        (0..self.listed).try_for_each(|node| self.cluster.start_with(node, &["--members", &list]))
+        // A removed server would otherwise wait for an operator.
+        let flags = ["--members", &list, "--rejoin"];
+        (0..self.listed).try_for_each(|node| self.cluster.start_with(node, &flags))
     }
 
     async fn use_any_server(&mut self) -> Result<(), Stop> {

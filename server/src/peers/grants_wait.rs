@@ -3,11 +3,12 @@
 //! An operator restores `a`, and `b` joins it two seconds later with an empty directory. `b` must wait too,
 //! so `a` names the time that is left in its greeting, which precedes all messages of a link.
 //!
-//! Only a member that began empty takes over a peer's wait. One that was down since the restore waits
-//! again when it returns, and must not stop the others.
+//! A member takes over a peer's wait only until it has known its first leader. One that was down since the
+//! restore waits again when it returns, and must not stop the others.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
+use conclave_core::replica::Status;
 use tokio::{
     sync::watch,
     task,
@@ -41,8 +42,9 @@ impl Peers {
     }
 
     /// Takes note of the wait in a peer's greeting.
-    pub(super) fn join_grants_wait(&self, wait_ms: u64) {
-        if wait_ms != 0 && self.began_empty.is_some() && self.grants_wait.0.borrow().is_none() {
+    pub(super) fn join_grants_wait(&self, wait_ms: u64, status: &Status) {
+        let is_new = self.began_empty.is_some() && status.leaders_seen.0 == 0;
+        if wait_ms != 0 && is_new && self.grants_wait.0.borrow().is_none() {
             let end = end_of(Duration::from_millis(wait_ms));
             self.grants_wait.0.send_replace(Some(end));
         }

@@ -102,7 +102,7 @@ impl Peers {
         }
         if let Some(greeting) = &frame.greeting {
             self.check_directory(greeting)?;
-            self.join_grants_wait(frame.grants_wait_ms);
+            self.join_grants_wait(frame.grants_wait_ms, &handle.status());
             if self.link(from).is_some() {
                 let version = frame.version.chars().take(VERSION_CHARS_MAX);
                 self.releases().insert(from, version.collect());

@@ -187,6 +187,8 @@ impl Storage {
                 .env("CONCLAVE_SNAPSHOT_DIR", "s3://backups/prod/")
                 .env("CONCLAVE_SNAPSHOT_INTERVAL", "1s")
                 .env("CONCLAVE_SNAPSHOT_KEEP", keep)
+                // The folder may have other backups, or be unreadable.
+                .env("CONCLAVE_RESTORE_STRICT", "false")
                 .envs(variables.iter().copied());
         };
         Cluster::start_in(Directory::new("s3-member"), 1, Box::new(environment))
@@ -279,7 +281,7 @@ async fn an_interrupted_upload_leaves_no_backup() {
 
 #[tokio::test]
 #[ignore = ".ci/run object_storage"]
-async fn a_schedule_prunes_its_series_but_not_the_last_backup_of_another_cluster() {
+async fn a_schedule_prunes_its_series_but_not_the_backups_of_another_cluster() {
     let (old, storage) = (
         Cluster::ready("s3-old", 1).await,
         Storage::start("http").await,
@@ -296,7 +298,7 @@ async fn a_schedule_prunes_its_series_but_not_the_last_backup_of_another_cluster
     let files = storage.files("s3://backups/prod").await;
     // It may have stopped between saving and pruning.
     assert!(
-        files[0] == last && (2..=3).contains(&files.len()),
+        files[..2] == [first.clone(), last] && (3..=4).contains(&files.len()),
         "{files:?}"
     );
     assert_eq!(storage.files("s3://backups/prod/eu").await, [first]);

@@ -176,7 +176,7 @@ async fn a_removed_member_stays_idle_until_it_is_added_again() {
     logs(&cluster, 0, "n1 has the data of a former member").await;
     (0..2).for_each(|node| cluster.kill(node));
     start_all(&mut cluster, 1, "").await;
-    start(&mut cluster, 1, 2, "");
+    start(&mut cluster, 1, 2, "--rejoin");
     ready(cluster.ports(1).0).await;
     ok(
         &cluster,

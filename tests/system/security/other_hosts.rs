@@ -31,6 +31,7 @@ async fn the_variables_of_bitnami_keep_their_meaning() {
             .args(["serve", "--bcrypt-cost=4"])
             .current_dir(directory.path())
             .env("ETCD_DATA_DIR", data_dir)
+            .env("ETCD_ADVERTISE_CLIENT_URLS", "http://etcd:2379")
             .env(
                 "ETCD_LISTEN_CLIENT_URLS",
                 format!("http://0.0.0.0:{}", ports[0]),

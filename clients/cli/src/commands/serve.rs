@@ -326,10 +326,13 @@ fn start(
     let srv = args.srv.clone();
     let discovery = args.discovery.clone();
     let retry = Retry(args.exit_to_retry);
-    let cluster = Global {
+    let mut cluster = Global {
         endpoints: args.join.clone(),
         ..global
     };
+    if let Some((user, password)) = plan.login.clone() {
+        (cluster.access.login, cluster.access.login_password) = (Some(user), Some(password));
+    }
     let mut options = options(args, plan);
     formation::abandon_founding(&options).map_err(failure)?;
     let is_first = storage::is_new(&options.data_dir()) && !options.force_new_cluster;

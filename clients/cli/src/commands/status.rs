@@ -159,7 +159,7 @@ fn timestamps_note(all: &[&StatusResponse]) -> Option<String> {
 }
 
 fn grants_note(all: &[&StatusResponse]) -> Option<String> {
-    let wait_ms = all.iter().max_by_key(|it| it.applied_index)?.grants_wait_ms;
+    let wait_ms = all.iter().map(|it| it.grants_wait_ms).max()?;
     (wait_ms != 0).then(|| {
         format!(
             "the cluster was restored, and grants no lock, leadership, slot or job for another {}, so \

@@ -216,8 +216,9 @@ pub(super) async fn prepare(context: Arc<ServiceContext>) {
         && is_founder
     {
         let etcd = Etcd(Arc::clone(&context));
+        // In etcd's style, all founders do this, and may get in each other's way.
         while let Err(error) = caller::as_member(create_root(&etcd, password)).await {
-            tracing::warn!(
+            tracing::info!(
                 error = error.into_status().message(),
                 "cannot create root yet"
             );

@@ -93,8 +93,16 @@ pub fn found_alone(options: &Options, plan: &Plan) -> Result<(), ServerError> {
 pub fn start_unlisted(options: &Options, founds: bool) -> Result<Server, ServerError> {
     let data_dir = options.data_dir();
     let recorded = members::load(&data_dir).ok().flatten();
-    let has_begun = recorded.is_some_and(|it| founding::voters_needed(&data_dir, it.cluster) > 0);
-    if has_begun || founds && options.access.creates_root {
+    let Some(topology) = recorded.or_else(|| Some(options.validate().ok()?.topology)) else {
+        return Server::start(options);
+    };
+    if founds && options.access.creates_root {
+        // A restart may come before the cluster has a majority.
+        storage::make_durable(&data_dir)
+            .and_then(|()| founding::record(&data_dir, topology.cluster, 1))
+            .map_err(failed(&data_dir))?;
+    }
+    if founding::voters_needed(&data_dir, topology.cluster) > 0 {
         Server::start_listed(options, Vec::new(), 1, member::prepare)
     } else {
         Server::start(options)

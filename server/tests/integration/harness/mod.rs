@@ -78,8 +78,9 @@ impl Node {
     }
 
     pub(crate) fn await_ready(&self) {
+        // The checks run in turn, so the first election may fall between those of one request.
         eventually("the server is ready", || {
-            get(self.client(), "/readyz").0 == 200
+            (0..2).all(|_| get(self.client(), "/readyz").0 == 200)
         });
     }
 

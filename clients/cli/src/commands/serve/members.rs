@@ -1,6 +1,6 @@
 //! How `conclave serve` founds a cluster, and with `--members` how it joins one by itself.
 
-use std::{fs, path::PathBuf};
+use std::{ffi::OsString, fs, path::PathBuf};
 
 use clap::{ArgAction, Args};
 use conclave_server::{
@@ -53,7 +53,7 @@ pub(crate) struct MembersArgs {
     root_password: Option<String>,
     /// Likewise, for `ETCD_ROOT_PASSWORD_FILE`.
     #[arg(long, hide = true)]
-    root_password_file: Option<PathBuf>,
+    root_password_file: Option<OsString>,
     /// Found an empty cluster at revision 1, for clients that keep revisions in 32 bits. Its tokens
     /// then repeat those of any earlier cluster.
     #[arg(long)]
@@ -76,18 +76,22 @@ impl MembersArgs {
     }
 
     /// The user and password with which the server founds or joins a cluster.
-    fn login(&self, global: &Global) -> Result<Option<(String, String)>, Failure> {
-        let root = |password: &str| Some(("root".to_owned(), password.to_owned()));
-        Ok(match (&self.root_password_file, &self.root_password) {
-            (Some(file), _) => {
-                let unread = |error| Failure::new(USAGE, format!("{}: {error}", file.display()));
-                let text = fs::read_to_string(file).map_err(unread)?;
-                root(text.trim_end_matches(['\r', '\n']))
+    fn login(&self, global: &Global, retry: Retry) -> Result<Option<(String, String)>, Failure> {
+        if let Some((user, Some(password))) = login(&global.access) {
+            return Ok(Some((user.to_owned(), password)));
+        }
+        let password = match &self.root_password_file {
+            Some(file) => {
+                retry.check_file("root-password-file", Some(file))?;
+                let text = fs::read_to_string(file).map_err(|error| {
+                    let message = format!("--root-password-file {}: {error}", file.display());
+                    Failure::new(USAGE, message)
+                })?;
+                Some(text.trim_end_matches(['\r', '\n']).to_owned())
             }
-            (None, Some(password)) => root(password),
-            (None, None) => login(&global.access)
-                .and_then(|(user, password)| Some((user.to_owned(), password?))),
-        })
+            None => self.root_password.clone(),
+        };
+        Ok(password.map(|it| ("root".to_owned(), it)))
     }
 }
 
@@ -115,15 +119,18 @@ pub(super) fn plan(args: &ServeArgs, global: &Global) -> Result<Plan, Failure> {
         found_empty: given.found_empty,
         rejoins: given.rejoin,
         keeps_revisions: given.keep_revisions,
-        login: args.formation.login(global)?,
+        login: args.formation.login(global, Retry(args.exit_to_retry))?,
         discovers: args.discovery.is_given() || args.srv.domain().is_some(),
         must_join: !args.join.is_empty(),
     };
     let is_root =
         |(user, password): &(String, String)| user == "root" && (1..=72).contains(&password.len());
     if args.formation.creates_root() && !plan.login.as_ref().is_some_and(is_root) {
-        let problem = "--create-root needs CONCLAVE_USER=root and CONCLAVE_PASSWORD, and root's \
-                       password must have 1 to 72 bytes";
+        let problem = if given.create_root {
+            "--create-root needs CONCLAVE_USER=root, and a CONCLAVE_PASSWORD of 1 to 72 bytes"
+        } else {
+            "ETCD_ROOT_PASSWORD must have 1 to 72 bytes, and CONCLAVE_USER may name only root"
+        };
         return Err(Failure::new(USAGE, problem));
     }
     Ok(plan)

@@ -306,7 +306,8 @@ impl Settings {
     /// Rejects the names that are misspelled, by the rules of [`unknown`], and warns of the others.
     fn check_unknown(&mut self, is_etcd_style: bool) -> Result<(), Failure> {
         let visible = self.serve.get_arguments().filter(|it| !it.is_hide_set());
-        let settings = Vec::from_iter(visible.filter_map(Arg::get_long));
+        let settings = visible.filter_map(Arg::get_long).chain(["root-password"]);
+        let settings = Vec::from_iter(settings);
         let (mut misspelled, mut ignored) = (Vec::new(), Vec::new());
         for (name, given) in &self.unknown {
             let origin = given.origin.as_str();
@@ -660,6 +661,7 @@ mod tests {
             ("CONCLAVE_PEER_CA_FILE", "CONCLAVE_PEER_TRUSTED_CA_FILE?"),
             ("CONCLAVE_TRUSTED_CA_PATH", "CONCLAVE_TRUSTED_CA_FILE?"),
             ("CONCLAVE_DATA_DIRECTORY", "CONCLAVE_DATA_DIR?"),
+            ("CONCLAVE_ROOT_PASSWD", "CONCLAVE_ROOT_PASSWORD?"),
             ("CONCLAVE_MEMBER_LIST", "CONCLAVE_MEMBERS?"),
             ("CONCLAVE_CLUSTER_MEMBERS", "CONCLAVE_MEMBERS?"),
             ("CONCLAVE_CLIENT_TRUSTED_CA_FILE", "TRUSTED_CA_FILE?"),
@@ -675,7 +677,7 @@ mod tests {
 
     #[test]
     fn variables_with_other_purposes_stop_no_start() {
-        let ours = "VERSION HOME OPTS IMAGE URL QUEUE CERT KEY JOB_KEY LOCK_NAME ELECTION_NAME PORT \
+        let ours = "VERSION MEMBER_ID HOME OPTS IMAGE URL QUEUE CERT KEY JOB_KEY LOCK_NAME ELECTION_NAME PORT \
             SERVICE_HOST PORT_2379_TCP_ADDR PEERS_SERVICE_PORT_PEER METRICS_PORT AUTH_JWT_TOKEN_FILE";
         let etcds = "VERSION DAEMON_USER VOLUME_DIR ON_K8S DISABLE_STORE_MEMBER_ID";
         for (prefix, names) in [(CONCLAVE_PREFIX, ours), (ETCD_PREFIX, etcds)] {

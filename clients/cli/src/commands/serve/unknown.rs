@@ -73,7 +73,7 @@ pub(super) fn resembles(name: &str, setting: &str) -> bool {
     let words = Vec::from_iter(name.split('-'));
     let first_two = Vec::from_iter(setting.split('-').take(2));
     // A server without its list begins a cluster of its own.
-    let is_list = words.len() == 2 && words.iter().any(|it| it.starts_with("member"));
+    let is_list = words.len() == 2 && (words.contains(&"members") || name == "member-list");
     name.len() >= BEGINNING_MIN && setting.starts_with(name)
         || strsim::damerau_levenshtein(name, setting) <= slips_max
         || has_words_of(name, setting)
