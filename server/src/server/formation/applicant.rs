@@ -184,7 +184,8 @@ impl<'a> Applicant<'a> {
         self.leaderless_since = round.lacks_leader().then_some(since);
         let data_dir = self.local.data.check()?;
         let step = lobby.candidate().decide(&round.found);
-        let objection = lobby.objection().clone().or(round.objection.clone());
+        let own = lobby.objection().clone();
+        let objection = own.or_else(|| round.objection.clone());
         let objection = objection.filter(|_| !empty::is_ordered(self.plan));
         let is_empty = matches!(self.founder.staged, Some(Staged::Empty(_)));
         let may_found = matches!(
