@@ -162,7 +162,9 @@ impl Server {
         self.machine.disks.move_data_away();
         let data_dir = self.machine.disks.data_dir();
         let (file, data_dir) = (text(snapshot), text(&data_dir));
-        let restored = self.cli(&["snapshot", "restore", file, "--data-dir", data_dir]);
+        // The wait before grants would hide a second cluster that grants.
+        let at_once = "--former-holders-stopped";
+        let restored = self.cli(&["snapshot", "restore", file, "--data-dir", data_dir, at_once]);
         restored.expect("a restore");
     }
 

@@ -261,7 +261,7 @@ async fn servers_wait_for_a_forced_start_and_a_leftover_stays_out() {
 
 #[tokio::test]
 #[ignore = ".ci/run formation"]
-async fn a_member_that_learns_of_its_removal_after_its_start_joins_again() {
+async fn a_member_that_learns_of_its_removal_after_its_start_can_join_again() {
     let mut cluster = servers("formation-late", 3);
     start_all(&mut cluster, 3, "").await;
     cluster.kill(2);
@@ -271,7 +271,7 @@ async fn a_member_that_learns_of_its_removal_after_its_start_joins_again() {
     // As if this flag had been applied once, and then forgotten. It must never apply again.
     let forced = cluster.data_dir(2).join("forced");
     fs::write(&forced, "").unwrap();
-    start(&mut cluster, 2, 3, "--force-new-cluster");
+    start(&mut cluster, 2, 3, "--force-new-cluster --rejoin");
     cluster.metric(2, "conclave_leader_priority").await;
     (0..2).for_each(|node| start(&mut cluster, node, 3, ""));
     logs(&cluster, 2, "deleted the files of the removed member").await;
